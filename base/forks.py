@@ -69,7 +69,7 @@ class PerProcess(Generic[T]):
     leave it held forever. In a child, ``disown`` is called with the parent's value.
     """
 
-    def __init__(self, make: Callable[[], T], disown: Callable[[T], None] = lambda value: None) -> None:
+    def __init__(self, make: Callable[[], T], disown: Callable[[T], object] = lambda value: None) -> None:
         self._make = make
         self._disown = disown
         # The key is the process id, because some servers fork from C code and skip Python's fork hooks.

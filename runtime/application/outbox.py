@@ -182,15 +182,15 @@ class Outbox(OutboxResources):
         return effect
 
     def _add(self, effect: Effect[Any, Any]) -> None:
-        self._check_open()
-        check_command(Command("-", effect.resource, effect.name, "", b""))
-        effects = self._effects.setdefault(effect.resource, {})
-        if effect.name in effects:
-            raise ConfigurationError(f"effect {effect.name!r} of resource {effect.resource!r} is defined twice")
-        if effect.resource in self._connects:
-            others = [each._function for each in effects.values()]
-            check_handler(effect.resource, effect._function, others, has_query=effect._query is not None)
-        effects[effect.name], effect._outbox = effect, self
+        with self._changing(effect.resource):
+            check_command(Command("-", effect.resource, effect.name, "", b""))
+            effects = self._effects.setdefault(effect.resource, {})
+            if effect.name in effects:
+                raise ConfigurationError(f"effect {effect.name!r} of resource {effect.resource!r} is defined twice")
+            if effect.resource in self._connects:
+                others = [each._function for each in effects.values()]
+                check_handler(effect.resource, effect._function, others, has_query=effect._query is not None)
+            effects[effect.name], effect._outbox = effect, self
 
     # -- submitting ---------------------------------------------------------------------------------
 
@@ -220,6 +220,8 @@ class Outbox(OutboxResources):
         """
         if self._effects.get(effect.resource, {}).get(effect.name) is not effect:
             raise ConfigurationError(f"{effect!r} was defined on another outbox")
+        if self._take_in is not None:
+            await self._take_in()
         now_ns = self._running.clock.time_ns()
         operation_id = new_operation_id(now_ns, self._running.entropy) if id is None else id_text(id)
         command = Command(
@@ -281,4 +283,4 @@ class Outbox(OutboxResources):
     def _release(self, submitter: Submissions) -> None:
         """Allow another node to bind this outbox."""
         if self._submitter is submitter:
-            self._submitter = self._owner_loop = None
+            self._submitter = self._owner_loop = self._take_in = None

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+import threading
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError
+from ...base.forks import PerProcess
 from ...base.times import Duration, duration_ns
 from ...outbox.dispatch.definition import Definition
 from ...outbox.resource import Guarantee, Resource
@@ -58,6 +62,13 @@ class OutboxResources:
         self._concurrency: dict[str, int] = {}
         self._threads = True
         self._submitter: Submissions | None = None
+        self._take_in: Callable[[], Awaitable[None]] | None = None
+        """Set by ``Node.single``, which accepts definitions while it runs. In a cluster, the nodes would disagree."""
+        self._lock = PerProcess(threading.RLock)
+        """Keeps the node's thread from reading a definition that another thread is still making."""
+        self._revision = 0
+        self._revisions: Counter[str] = Counter()
+        """How often each resource has changed. ``_revision`` counts all changes."""
 
     # -- resources ----------------------------------------------------------------------------------
 
@@ -145,19 +156,20 @@ class OutboxResources:
         """
         if hasattr(connect, "cursor") or not callable(connect):
             raise ConfigurationError(f"resource {name!r}: connect must be a function that returns a connection")
-        self.handlers(
-            name,
-            guarantee=Guarantee.FENCED,
-            concurrency=concurrency,
-            retry=retry,
-            required=required,
-            activation_timeout_s=activation_timeout_s,
-            rate=rate,
-            burst=burst,
-            max_pending=max_pending,
-            max_pending_bytes=max_pending_bytes,
-        )
-        self._connects[name] = connect
+        with self._changing():
+            self.handlers(
+                name,
+                guarantee=Guarantee.FENCED,
+                concurrency=concurrency,
+                retry=retry,
+                required=required,
+                activation_timeout_s=activation_timeout_s,
+                rate=rate,
+                burst=burst,
+                max_pending=max_pending,
+                max_pending_bytes=max_pending_bytes,
+            )
+            self._connects[name] = connect
 
     def sqlite(
         self,
@@ -202,10 +214,10 @@ class OutboxResources:
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, dispatch=dispatch))
 
     def _attach(self, name: str, attached: Attached) -> None:
-        self._check_open()
-        if name in self._attached:
-            raise ConfigurationError(f"resource {name!r} is defined twice")
-        self._attached[name] = attached
+        with self._changing(name):
+            if name in self._attached:
+                raise ConfigurationError(f"resource {name!r} is defined twice")
+            self._attached[name] = attached
 
     def source(
         self,
@@ -227,12 +239,14 @@ class OutboxResources:
         The URL is one of PostgreSQL or SQLite, as SQLAlchemy or Django take it. The other arguments are the settings of
         ``[sources.NAME]``. Raises :class:`ConfigurationError`.
         """
-        self._check_open()
-        if name in self._sources:
-            raise ConfigurationError(f"source {name!r} is defined twice")
-        place = {"path": path, "url": url, "url_env": url_env, "url_file": url_file}
-        more = {"notify": notify, "ca_file": ca_file, "cert_file": cert_file}
-        self._sources[name] = source_table(name, place, poll_s, wait_for_cancellations=wait_for_cancellations, **more)
+        with self._changing():
+            if name in self._sources:
+                raise ConfigurationError(f"source {name!r} is defined twice")
+            place = {"path": path, "url": url, "url_env": url_env, "url_file": url_file}
+            more = {"notify": notify, "ca_file": ca_file, "cert_file": cert_file}
+            self._sources[name] = source_table(
+                name, place, poll_s, wait_for_cancellations=wait_for_cancellations, **more
+            )
 
     # -- hooks --------------------------------------------------------------------------------------
 
@@ -253,11 +267,11 @@ class OutboxResources:
             )
 
         def define(function: C) -> C:
-            self._check_open()
-            if resource in self._claims:
-                raise ConfigurationError(f"the claim of resource {resource!r} is defined twice")
-            self._claims[resource] = function
-            return function
+            with self._changing(resource):
+                if resource in self._claims:
+                    raise ConfigurationError(f"the claim of resource {resource!r} is defined twice")
+                self._claims[resource] = function
+                return function
 
         return define
 
@@ -267,16 +281,23 @@ class OutboxResources:
         It returns a context manager, or is a generator that yields once. Its exceptions count as the handler's. The
         first hook to be registered is the outermost. Raises :class:`ConfigurationError` for an async function.
         """
-        self._check_open()
         function = inspect.unwrap(hook)
         if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
             raise ConfigurationError("an around hook cannot be async, since it also runs on the threads of handlers")
-        self._around.append(hook)
+        with self._changing(*self._concurrency):
+            self._around.append(hook)
         return hook
 
-    def _check_open(self) -> None:
-        if self._submitter is not None:
-            raise ConfigurationError("the outbox is in use: define resources and effects before its node is started")
+    @contextmanager
+    def _changing(self, *resources: str) -> Iterator[None]:
+        with self._lock.get():
+            if self._submitter is not None and self._take_in is None:
+                raise ConfigurationError(
+                    "the outbox is in use: define resources and effects before its node is started"
+                )
+            yield
+            self._revision += 1
+            self._revisions.update(resources)
 
     # -- for a worker -------------------------------------------------------------------------------
 
@@ -303,27 +324,34 @@ class OutboxResources:
     # -- for the node -------------------------------------------------------------------------------
 
     def _add_to(self, extensions: Extensions, configuration: NodeConfiguration) -> Extensions:
-        """Add the definitions to a starting node. Raises :class:`ConfigurationError`."""
-        if twice := sorted(set(self._attached) & set(configuration.resources)):
-            raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
-        self._threads = extensions.platform.threads
-        return replace(
-            extensions,
-            resources={name: self._definition(name, configuration.cluster.id) for name in self._attached},
-            declared={
-                resource: Declared(
-                    retry={name: each.retry for name, each in effects.items() if each.retry},
-                    on_end={name: each.on_end for name, each in effects.items() if each.on_end},
-                )
-                for resource, effects in self._effects.items()
-            },
-            sources=self._source_settings(),
-            runtime=self._runtime or extensions.runtime,
-            described=self._described(),
-        )
+        """Add the definitions to a node's, and keep those that are up to date. Raises :class:`ConfigurationError`."""
+        with self._lock.get():
+            if twice := sorted(set(self._attached) & set(configuration.resources)):
+                raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
+            self._threads = extensions.platform.threads
+            return replace(
+                extensions,
+                resources={
+                    name: extensions.resources[name]
+                    if extensions.revisions.get(name) == self._revisions[name]
+                    else self._definition(name, configuration.cluster.id)
+                    for name in self._attached
+                },
+                revisions=dict(self._revisions),
+                declared={
+                    resource: Declared(
+                        retry={name: each.retry for name, each in effects.items() if each.retry},
+                        on_end={name: each.on_end for name, each in effects.items() if each.on_end},
+                    )
+                    for resource, effects in self._effects.items()
+                },
+                sources=self._source_settings(),
+                runtime=self._runtime or extensions.runtime,
+                described=self._described(),
+            )
 
     def _source_settings(self) -> dict[str, SourceSettings]:
-        return {name: source_of(name, table) for name, table in self._sources.items()}
+        return {name: source_of(name, table) for name, table in self._sources.copy().items()}
 
     def _definition(self, name: str, cluster_id: str) -> Definition:
         definition = self._attached[name].definition(cluster_id)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 import threading
-import traceback
 import uuid
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -29,6 +27,7 @@ from ..embedding.settings import NodeSettings
 from ..sources.ownership import check_owner, overtaken
 from ..sources.settings import create_table
 from ..sources.table import Owner
+from . import hosts
 from .outbox import Outbox
 from .runtimes import Runtime, runtime_on
 
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
 ADDRESS = "127.0.0.1:7001"
 """The peer address of the first node whose client address the command line tries by default."""
 POLL_S = 0.2
-"""How often a process that stands by tries to take the directory."""
+"""How often a process that stands by tries to take the directory, and one with the node looks for new effects."""
 AFTER_FAILURE_S = 5.0
 """How long a process whose node has failed leaves the directory to the others."""
 
@@ -81,12 +80,16 @@ class SingleNode:
         """Whether the directory has held a cluster while this process ran."""
         self._make = make
         self._outbox = outbox
+        self._taken_in = 0
+        """The revision of the outbox that the node was last given."""
         self._create_tables = create
         self._runtime: Runtime | None = None
         # The node has a thread of its own, so that a request or handler that blocks cannot stall it.
         self._thread = PerProcess(lambda: LoopThread("fencepost-node"), lambda _: self._forked())
         self._task: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
+        self._leaving = PerProcess(threading.RLock, lambda _: self._forked())
+        self._left = _done()
 
     async def __aenter__(self) -> Self:
         # The application's connection pools belong to its loop, so handlers that use them must run there too.
@@ -105,17 +108,23 @@ class SingleNode:
             raise self.error
 
     def start(self) -> Self:
-        """The blocking form of entering. The node is stopped when the interpreter exits, at the latest."""
-        _refuse_preloading()
+        """The blocking form of entering, for a module that a server imports. The node stops before the process ends.
+
+        The master of gunicorn or uWSGI leaves the start to its workers. The parent of a reloader starts no node, and
+        neither does a command such as ``migrate`` while it loads the application.
+        """
+        hosts.start_where_served(self._start_here)
+        return self
+
+    def _start_here(self) -> None:
+        hosts.load_django_urls()
         entering = self._enter(runtime_on("own"))
         try:
+            hosts.stop_before_exit(self.stop)
             entering.result()
         except BaseException:
             self.stop()
             raise
-        # The functions of ``atexit`` run too late: thread pools, which handlers and closing need, have ended by then.
-        threading._register_atexit(self.stop)  # type: ignore[attr-defined]  # It is private, so typeshed omits it.
-        return self
 
     def stop(self) -> None:
         """Finish the running effects and leave the node to another process. Safe to call twice, and after a fork."""
@@ -135,17 +144,17 @@ class SingleNode:
         return self._thread.get().submit(self._begin())
 
     def _leave(self) -> Future[None]:
-        if (thread := self._thread.pop()) is None:
-            ended: Future[None] = Future()
-            ended.set_result(None)
-        else:
-            ended = thread.submit(self._end())
-            ended.add_done_callback(lambda _: thread.stop())
-        return ended
+        """Begin to stop. Every caller gets the same future, so that none lets the process end too early."""
+        with self._leaving.get():
+            if (thread := self._thread.pop()) is not None:
+                self._left = thread.submit(self._end())
+                self._left.add_done_callback(lambda _: thread.stop())
+            return self._left
 
     def _forked(self) -> None:
         """A child has no part in its parent's node, but may use the outbox for a node of its own."""
-        self._outbox._submitter = self._outbox._owner_loop = self.node = self.error = None
+        self._outbox._submitter = self._outbox._owner_loop = self._outbox._take_in = self.node = self.error = None
+        self._left = _done()
 
     # -- on the node's thread -----------------------------------------------------------------------
 
@@ -173,7 +182,7 @@ class SingleNode:
                 if self.node is not None:
                     await self._run(self.node, stopping)
                 await asyncio.wait([stopping], timeout=POLL_S)
-                if not stopping.done():
+                if self._is_wanted():
                     await self._take_over()
                     self.error = None
             except Exception as error:  # Whatever the cause, the application would go on without its effects.
@@ -181,13 +190,35 @@ class SingleNode:
                 _LOG.error("node failed", code=failure.code, error=failure.message, next_step=failure.next_step)
                 await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
 
+    def _is_wanted(self) -> bool:
+        if hosts.is_reloader_parent():
+            hosts.spare_child()
+            self._stopping.set()
+        return not self._stopping.is_set()
+
     async def _run(self, node: Node[Any, Any], stopping: asyncio.Task[Any]) -> None:
         """Wait until the node stops or is to stop, and close it, which unlocks the directory. Raises its failure."""
         stopped = asyncio.create_task(node.stopped())
-        await asyncio.wait([stopped, stopping], return_when=asyncio.FIRST_COMPLETED)
-        self.node = None
-        await node.close()
+        try:
+            while self._is_wanted() and not stopped.done():
+                revision = self._outbox._revision
+                await asyncio.wait([stopped, stopping], timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED)
+                if revision == self._outbox._revision:  # Otherwise a module may be halfway through its definitions.
+                    await self._take_in()
+        finally:
+            self.node = None
+            await node.close()
         await stopped
+
+    async def _take_in(self) -> None:
+        """Give the node what the outbox has gained since the start."""
+        if self.node is not None and self._taken_in != (revision := self._outbox._revision):
+            server = self.node._started.server
+            for name, source in self._outbox._source_settings().items():
+                if self._create_tables and name not in server.configuration.sources:
+                    await create_table(source)
+            await server.reloader.extend(self._outbox._add_to)
+            self._taken_in = revision
 
     async def _take_over(self) -> None:
         """Start the node, unless another process has its directory."""
@@ -208,6 +239,7 @@ class SingleNode:
             self._founded = True
             settings = self._settings(cluster_id=identity.cluster_id, node_id=identity.node_id)
             node = self._make(settings, outbox=self._outbox, start_wait_s=0)
+            self._taken_in, self._outbox._take_in = self._outbox._revision, self._take_in
             node._runtime = self._runtime or node._runtime
             node._before_start = partial(self._refuse_older_copy, owners)
             try:
@@ -231,11 +263,7 @@ class SingleNode:
                 raise overtaken(name, owner, self._data_dir, "a newer copy of this data directory")
 
 
-def _refuse_preloading() -> None:
-    """Refuse to run in gunicorn's master, whose workers would inherit the state of open SQLite databases and locks."""
-    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
-    if any(each.f_globals.get("__name__") == "gunicorn.arbiter" and each.f_code.co_name == "setup" for each in frames):
-        raise ConfigurationError(
-            f"process {os.getpid()} is gunicorn's master, which loads the application because of --preload; "
-            "call Node.single(...).start() in the hook post_worker_init of gunicorn.conf.py instead"
-        )
+def _done() -> Future[None]:
+    future: Future[None] = Future()
+    future.set_result(None)
+    return future

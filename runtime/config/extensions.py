@@ -63,6 +63,8 @@ class Extensions:
     machine: Machine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
+    revisions: Mapping[str, int] = field(default_factory=dict)
+    """By resource, a number that rises when the program changes its definition."""
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     declared: Mapping[str, Declared] = field(default_factory=dict)
     """By resource, which may be one of the program or one of the configuration."""

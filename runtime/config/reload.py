@@ -152,12 +152,39 @@ class Reloader:
             if change.needs_restart:
                 _LOG.warning("restart_needed", settings=change.needs_restart)
             self._watch()
+        result.draining = await self._drained()
+        return result
+
+    async def extend(self, add_to: Callable[[Extensions, NodeConfiguration], Extensions]) -> None:
+        """Reload the program's own definitions, which can only grow. A refusal appears in the log and the status."""
+        async with self._lock:
+            old, running = self._extensions, self._node.configuration
+            try:
+                new = add_to(old, running)
+                wanted = replace(running, sources={**new.sources, **running.sources})
+                check_on_end(wanted, new)
+                added = sorted(parts_of(wanted).keys() - parts_of(running).keys())
+                change = self._make(wanted, added, _read_secrets(wanted) | self._secrets)
+            except ConfigurationError as error:
+                self._error = "; ".join(error.tried) or error.message
+                _LOG.error("reload_refused", error="the program's new definitions are unusable", problems=[self._error])
+                return
+            changed = {name: each for name, each in new.resources.items() if each is not old.resources.get(name)}
+            change.definitions |= make_definitions(only(wanted, []), replace(new, resources=changed))
+            change.digest = definitions_digest(wanted, new.described)
+            self._extensions, self._error = new, ""
+            self._apply(change)
+            _LOG.info("reloaded", added=added, changed=[f"resources.{name}" for name in changed], removed=[])
+            self._watch()
+        await self._drained()
+
+    async def _drained(self) -> list[str]:
+        """Wait briefly for the changed resources to be replaced. Returns those that still drain."""
         loop, waiting = asyncio.get_running_loop(), self._node.effects.replacements.waiting
         deadline = loop.time() + DRAIN_WAIT_S
         while waiting and loop.time() < deadline:  # noqa: ASYNC110 - short and rare
             await asyncio.sleep(0.01)
-        result.draining = [f"resources.{name}" for name in sorted(waiting)]
-        return result
+        return [f"resources.{name}" for name in sorted(waiting)]
 
     def _prepare(self) -> Change:
         """Read and check the file, and build the new adapters. Raises :class:`ConfigurationError`."""

@@ -125,11 +125,3 @@ def test_commands_and_fences_outlive_a_killed_worker_and_the_move_to_three_nodes
         assert (later["state"], later["not_before_ns"]) == ("committed", due)
     _, clusters, terms = zip(*map(noted, ("first", "after-kill", "meanwhile", "last")), strict=True)
     assert (len(set(clusters)), list(terms)) == (1, sorted(set(terms)))
-
-
-def test_node_is_refused_in_the_master_of_gunicorn(tmp_path, addresses):
-    (tmp_path / "shop.py").write_text(SHOP + "start()\n")
-    ended = subprocess.run(GUNICORN, capture_output=True, text=True, timeout=60, check=False)
-    assert ended.returncode != 0
-    assert "post_worker_init" in ended.stderr
-    assert not (tmp_path / "data").exists()

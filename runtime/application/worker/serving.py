@@ -17,6 +17,7 @@ from ....base.logs import get_logger
 from ....resources.common.secret_files import SecretFile
 from ....transport.descriptors import provide_descriptors
 from ...process.starting import Patience
+from ..hosts import load_django_urls
 from ..outbox import Outbox
 from .app import Worker
 from .secrets import FILE_VARIABLE
@@ -44,6 +45,7 @@ def load_outbox(target: str, *, needs_handlers: bool = True) -> Outbox:
             f"{target} cannot be imported: {type(error).__name__}: {error}",
             next_step="check the name, the current directory and PYTHONPATH; for Django, set DJANGO_SETTINGS_MODULE",
         ) from error
+    load_django_urls(wait_s=None)
     found: object = outbox
     if not isinstance(found, Outbox) or (needs_handlers and not found._guarantees()):
         raise ConfigurationError(

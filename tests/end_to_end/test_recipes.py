@@ -1,0 +1,180 @@
+"""The recipes of docs/production.md, run as printed except for their ports."""
+
+import os
+import re
+import shlex
+import signal
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+import httpx
+import pytest
+
+from fencepost import Node, Outbox, SyncClient
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.runtime.config.cluster_files import HTTP_PORT_OFFSET, client_address
+
+from ..waiting import eventually
+
+pytestmark = pytest.mark.endure
+
+PAGE = (Path(__file__).parents[2] / "docs" / "production.md").read_text()
+[START] = [each for each in re.findall(r"(?s)```python\n(.*?)```", PAGE) if ".start()" in each]
+[LIFESPAN] = [each for each in re.findall(r"(?s)```python\n(.*?)```", PAGE) if "lifespan" in each]
+RECIPES = [
+    tuple(cell.strip(" `") for cell in line.split("|")[1:-1])
+    for line in PAGE.split("| Framework | Server | Reload | Stop |")[1].split("\n\n")[0].splitlines()[2:]
+]
+VARIANTS = [
+    ("Django in ready", "python manage.py runserver 8000", "Save a file", "SIGTERM"),
+    ("Django", "python manage.py runserver 8000 --noreload", "", "SIGTERM"),
+    ("Django", "uvicorn mysite.asgi:application --port 8000", "", "SIGTERM"),
+    ("Flask", "python app.py 8000", "Save a file", "Ctrl-C"),
+    ("Flask", "gunicorn app:app --bind 127.0.0.1:8000 --workers 2 --preload", "", "SIGTERM"),
+    ("Flask", "uwsgi -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2 --lazy-apps", "SIGHUP", "Ctrl-C"),
+]
+
+TASKS = """
+from fencepost import Outbox
+
+outbox = Outbox()
+outbox.source("app", path="db.sqlite3")
+outbox.handlers("mail", guarantee="naked", allow_duplicates=True)
+"""
+# Django knows this module only through its URLs, and the others import it after the start.
+MAIL = """
+import os, pathlib, time
+from fencepost import EffectContext
+from tasks import outbox
+
+pathlib.Path(f"{os.getpid()}.pid").touch()
+
+@outbox.effect(resource="mail", timeout_s=120)
+def send(context: EffectContext, payload: dict) -> tuple[str, int]:
+    (running := pathlib.Path(context.operation_id)).touch()
+    while running.exists():
+        time.sleep(0.02)
+    time.sleep(1)  # A server that does not wait has ended the process by now.
+    return "old code", os.getpid()
+"""
+FLASK = """import flask, sys
+app = flask.Flask(__name__)
+{start}
+import mail
+if __name__ == "__main__":
+    app.run(debug=True, port=int(sys.argv[1]))
+"""
+READY = """import django.apps
+class Config(django.apps.AppConfig):
+    name = "mysite"
+    def ready(self):
+        exec({start!r})
+"""
+
+
+def append(name, text):
+    with open(name, "a") as file:
+        file.write(text)
+
+
+class Site:
+    def __init__(self, addresses):
+        self.node, self.web = addresses["node"], addresses["web"]
+
+    def write(self, framework):
+        append("tasks.py", TASKS)
+        append("mail.py", MAIL)
+        start = START.replace("outbox=outbox", f"outbox=outbox, address={self.node!r}")
+        subprocess.run(["django-admin", "startproject", "mysite", "."], check=True)
+        append("mysite/settings.py", "INSTALLED_APPS += ['fencepost.django', 'mysite']\n")
+        append("mysite/urls.py", "import mail\n")
+        files = {
+            "Django": {"mysite/wsgi.py": start, "mysite/asgi.py": start},
+            "Django in ready": {"mysite/apps.py": READY.format(start=start)},
+            "Flask": {"app.py": FLASK.format(start=start)},
+            "FastAPI": {"app.py": LIFESPAN.replace("127.0.0.1:7061", self.node) + "import mail\n"},
+        }
+        for name, text in files[framework].items():
+            append(name, text)
+        subprocess.run(["python", "manage.py", "migrate", "fencepost"], check=True)
+        if framework == "Flask":
+            subprocess.run(["flask", "routes"], check=True)
+        assert not Path("data").exists(), "a command that serves nothing has started a node"
+
+    @contextmanager
+    def served(self, command):
+        words = shlex.split(command.replace("8000", self.web.rpartition(":")[2]))
+        # A shell's background job ignores SIGINT, and a child would inherit that. It does not inherit a handler.
+        earlier = signal.signal(signal.SIGINT, signal.default_int_handler)
+        with subprocess.Popen(words, stdin=subprocess.DEVNULL, start_new_session=True) as server:
+            signal.signal(signal.SIGINT, earlier)
+            try:
+                yield server
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(server.pid, signal.SIGKILL)
+
+    def is_ready(self):
+        return status_of(f"{client_address(self.node, HTTP_PORT_OFFSET)}/readyz") == 200
+
+    @contextmanager
+    def sending(self, name):
+        """Hold a handler during the block, and until its node has begun to stop."""
+        eventually(lambda: status_of(self.web) in (200, 404) and self.is_ready(), within_s=90, what="the site")
+        with closing(sqlite3.connect("db.sqlite3", timeout=30)) as database, database:
+            insert = "INSERT INTO fencepost_outbox(operation_id, resource, effect) VALUES (?, 'mail', 'send')"
+            database.execute(insert, [name])
+        eventually(Path(name).exists, within_s=60, what="the handler")
+        yield
+        eventually(lambda: not self.is_ready(), within_s=60, what="the node's stop")
+        Path(name).unlink()
+
+
+def status_of(address):
+    with suppress(httpx.TransportError):
+        return httpx.get(f"http://{address}", timeout=60, verify=False, trust_env=False).status_code
+
+
+def is_alive(pid):
+    with suppress(ProcessLookupError):
+        return os.kill(pid, 0) is None
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    with ExitStack() as stack:
+        yield Site(free_peer_addresses(["node", "web"], reserved=stack))
+
+
+@pytest.mark.parametrize(("framework", "command", "reload", "stop"), RECIPES + VARIANTS)
+def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, command, reload, stop):
+    site.write(framework)
+    expected = {"at-reload": "old code", "at-stop": "the new code"} if reload else {"at-stop": "old code"}
+    with site.served(command) as server:
+        if reload:
+            with site.sending("at-reload"):
+                old = {int(each.stem) for each in Path().glob("*.pid")} - {server.pid}
+                Path("mail.py").write_text(MAIL.replace("old code", "the new code"))
+                if reload == "Save a file":  # A reloader misses a change before its first look at the file.
+                    eventually(lambda: not site.is_ready() or Path("mail.py").touch(), within_s=60, what="the reload")
+                else:
+                    server.send_signal(signal.Signals[reload])
+            eventually(lambda: not any(map(is_alive, old)), within_s=90, what="the end of the old workers")
+        with site.sending("at-stop"):
+            if stop == "Ctrl-C":
+                os.killpg(server.pid, signal.SIGINT)
+            else:
+                server.send_signal(signal.Signals[stop])
+        server.wait(timeout=30)
+    with Node.single("data", outbox=Outbox(), address=site.node), SyncClient([client_address(site.node)]) as client:
+        for name, code in expected.items():
+            found = client.get(name)
+            assert (name, found.state) == (name, "succeeded")
+            assert found.result[0] == code
+            assert found.result[1] != server.pid or not (reload or "--workers" in command)
