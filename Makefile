@@ -57,6 +57,7 @@ fix: $(VENV)/dev.stamp
 	$(PY) -m ruff format --no-cache .
 	$(PY) -m tests.project.reference
 	$(PY) -m tests.project.tables
+	$(PY) -m tests.project.image_context
 
 prove: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.proof prove --trials 1 --workers 2 --out build/prove.json $(ARGS)

@@ -11,6 +11,12 @@ from ..project.tree import ROOT
 
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/fencepost@.service"
+JOIN_NETWORK = """
+ip link add eth0 type veth peer name port{number} netns {pid}
+nsenter --target {pid} --net ip link set port{number} master switch up
+ip address add 10.0.0.{number}/24 dev eth0; ip link set eth0 up; ip link set lo up
+exec "$@"
+"""
 
 
 def documents(name):

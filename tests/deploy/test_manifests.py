@@ -19,16 +19,10 @@ from ..cli.running import environment
 from ..end_to_end.support import LEDGER
 from ..own_network import in_own_network
 from ..waiting import eventually
-from .files import DEPLOY, UNIT, documents, tool
+from .files import DEPLOY, JOIN_NETWORK, UNIT, documents, tool
 
 pytestmark = pytest.mark.endure
 
-JOIN_NETWORK = """
-ip link add eth0 type veth peer name port{number} netns {pid}
-nsenter --target {pid} --net ip link set port{number} master switch up
-ip address add 10.0.0.{number}/24 dev eth0; ip link set eth0 up; ip link set lo up
-exec "$@"
-"""
 WITH_HOSTS = ("unshare", "--mount", "sh", "-ec", 'mount --bind hosts /etc/hosts; exec "$@"', "sh")
 
 

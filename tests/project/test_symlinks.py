@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import importlib
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from .image_context import IGNORE_FILE, ignore_list
 from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, copy_sources
 
 
 def test_package_holds_only_public_modules_and_relative_links() -> None:
     links = {path.name: os.readlink(path) for path in PACKAGE.iterdir() if path.is_symlink()}
     assert links == {name: f"../../{name}" for name in FOLDERS}
+    assert set(FOLDERS) == {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "benchmarks"}
     files = {path.name for path in PACKAGE.iterdir() if not path.is_symlink()} - {"__pycache__"}
     assert files == {*PUBLIC_MODULES, "py.typed", "django"}
 
@@ -83,3 +86,17 @@ def test_building_from_a_checkout_without_links_says_so(tmp_path: Path) -> None:
     assert run.stderr.splitlines()[-1].startswith(SENTENCE)
     assert "Traceback" not in run.stderr
     assert not (checkout / "dist").exists()
+
+
+@pytest.mark.slow
+def test_a_build_without_some_folders_fails_and_names_them(tmp_path):
+    checkout = copy_sources(tmp_path / "checkout")
+    shutil.rmtree(checkout / "api")
+    shutil.rmtree(checkout / "leases")
+    (checkout / "leases").mkdir()
+    run = subprocess.run([sys.executable, "setup.py", "bdist_wheel"], cwd=checkout, capture_output=True, check=False)
+    assert (run.returncode, run.stderr) == (1, b"these source folders are missing beside src: api, leases\n")
+
+
+def test_an_image_build_sees_every_folder():
+    assert IGNORE_FILE.read_text() == ignore_list(), "run make fix"

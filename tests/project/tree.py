@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src" / "fencepost"
-FOLDERS = ("base", "raft", "outbox", "leases", "api", "storage", "transport", "resources", "runtime", "cli", "jepsen")
+FOLDERS = tuple(sorted(path.name for path in PACKAGE.iterdir() if path.is_symlink()))
 """The real folders behind the links in src/fencepost."""
 
 PUBLIC_MODULES = ("__init__.py", "_names.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
