@@ -180,6 +180,8 @@ async def test_cancelling_the_head_of_a_lane_does_not_start_the_cancelled_comman
         with transaction(shop) as connection:
             for number in range(300):
                 enqueue(connection, "cards", "charge", 1, id=f"head-{number}", lane=str(number), not_before=MONTH)
+            # In the order of the log, a whole proposal of heads would be cancelled before any command behind them.
+            for number in range(300):
                 enqueue(connection, "cards", "charge", 2, id=f"next-{number}", lane=str(number))
         await emptied(shop)
         with transaction(shop) as connection:
