@@ -5,11 +5,17 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, get_args
 
 
 def is_instance(value: object, module: str, *names: str) -> bool:
-    return any(each.__module__.startswith(module) and each.__name__ in names for each in value.__class__.__mro__)
+    return _inherits(value.__class__.__mro__, module, names)
+
+
+@lru_cache(maxsize=1024)
+def _inherits(classes: tuple[type, ...], module: str, names: tuple[str, ...]) -> bool:
+    return any(each.__module__.startswith(module) and each.__name__ in names for each in classes)
 
 
 def is_lazy_text(value: object) -> bool:

@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-import sqlite3
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ....base.errors import FencepostError
 from ....outbox.handlers import EffectContext
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
-from ....resources.common.handlers import CLAIM_TIMEOUT_S
-from ....resources.common.outcomes import again, replay, succeeded, unknown, waits
-from ....resources.python.call import printable
+from ....resources.common.outcomes import succeeded
 from ....resources.python.runner import Leader
-from ....resources.sqlite.connection import primary_code
 from .ledger import DatabaseLedger
-from .steps import ENDED, MUST_NOT_COMMIT, UNFINISHED, LedgerSteps
 from .transaction import Transaction
 
 
@@ -46,42 +38,36 @@ class Execution:
     rolled_back: bool = False
     """The handler's SQL has rolled the transaction back, so its later statements may have committed by themselves."""
 
+    error: Exception | None = None
+
     async def __call__(self, context: EffectContext, payload: Any) -> None:
         self.entered = True
         try:
             await self._apply(context, payload)
-        except Exception:  # Only noted, because settle() decides by the ledger and not by the kind of error.
-            self.raised = not self.abandoned
+        except Exception as error:  # Only noted, because settle() decides by the ledger.
+            self.raised, self.error = not self.abandoned, error
             raise
         finally:
             if self.rolled_back and self.abandoned:  # It has timed out, so settle() may have left no record.
-                with suppress(Exception):
-                    async with self.ledger.transaction() as opened:
-                        await opened.run(LedgerSteps.begin, self.leader, self.attempt, CLAIM_TIMEOUT_S)
+                await self.ledger.leave_unfinished(self.leader, self.attempt)
 
     async def _apply(self, context: EffectContext, payload: Any) -> None:
         leader, attempt = self.leader, self.attempt
         await self.ledger.ensure_claimed(leader, attempt)
         async with self.ledger.transaction() as opened:
-            outcome = await opened.run(LedgerSteps.begin, leader, attempt, context.deadline - time.monotonic())
+            outcome = await opened.admit(leader, attempt, context.deadline - time.monotonic())
             outcome = outcome or await self._call_handler(opened, context, payload)
         self.outcome = outcome
 
     async def _call_handler(self, opened: Transaction, context: EffectContext, payload: Any) -> AttemptOutcome:
-        leader, attempt = self.leader, self.attempt
-        await opened.run(LedgerSteps.before_handler)
         if self.abandoned:
             raise TimeoutError
         self.started = True
         try:
             result = self.encode(context, await opened.lend(self.handler, context, payload))
-        except (Exception, asyncio.CancelledError) as error:
-            if not _explains_a_rollback(error):
-                with suppress(Exception):  # A transaction that has failed refuses to read.
-                    self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
-            raise
-        self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
-        await opened.run(LedgerSteps.finish, leader, attempt, result)
+            await opened.record(self.leader, self.attempt, result)
+        finally:
+            self.rolled_back = opened.rolled_back
         # This method and settle() each set their flag before they read the other's. So settle() either knows of the
         # commit, or has prevented it.
         self.committing = True
@@ -101,23 +87,13 @@ class Execution:
             return self.outcome
         if not self.entered and ordinary.status is not AttemptStatus.NOT_ATTEMPTED:
             self.started = self.raised = True  # An around hook's exception counts as the handler's.
-        try:
-            if self.rolled_back:  # Leave an unfinished record, so that the handler is not called again.
-                await self.ledger.call(LedgerSteps.begin, self.leader, self.attempt, CLAIM_TIMEOUT_S)
-            if self.raised or self.committing:
-                known = await self.ledger.call(LedgerSteps.look_up, self.leader, self.attempt)
-                if known:
-                    return ENDED if known.result == UNFINISHED else replay(self.attempt, known)
-        except FencepostError:
-            if not (self.rolled_back or self.committing):
-                raise
-            return ENDED if self.rolled_back else unknown(f"its commit is unconfirmed: {ordinary.error}")
-        if not self.started:
-            return waits(ordinary.error)
-        return ordinary if ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY) else again(ordinary.error)
-
-
-def _explains_a_rollback(error: BaseException) -> bool:
-    """Whether the transaction has ended with this very error: a refused commit, or a disk that fails under SQLite."""
-    code = primary_code(error.__cause__ or error)
-    return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) or MUST_NOT_COMMIT in printable(error)
+        return await self.ledger.settle(
+            self.leader,
+            self.attempt,
+            ordinary,
+            started=self.started,
+            raised=self.raised,
+            committing=self.committing,
+            rolled_back=self.rolled_back,
+            error=self.error,
+        )

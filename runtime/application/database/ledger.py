@@ -4,23 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError, FenceError, FencepostError
-from ....outbox.resource import Attempt, StoredFence
+from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, StoredFence
 from ....resources.common.errors import misconfigured, unavailable
 from ....resources.common.handlers import CLAIM_TIMEOUT_S
 from ....resources.common.ledger.records import log_refusal
+from ....resources.common.outcomes import again, doubt, replay, unknown, waits
 from ....resources.python.call import HandlerCall, HandlerCrashed, Interrupted
 from ....resources.python.runner import Leader
 from ...sources.drivers import Steps
-from .steps import LedgerSteps
+from .schema import GRANTS
+from .scripts import sqlstate
+from .steps import ENDED, UNFINISHED, LedgerSteps
 from .transaction import Transaction, as_handler, transaction
 
 T = TypeVar("T")
 
-_CHECK_DATABASE = "check the database; commands wait. If its role may not create tables, create them in a migration"
+_CHECK_DATABASE = "check the database; commands wait"
+_GRANT = (
+    "let the database's owner create the ledger in a migration, with fencepost.add_tables or the app fencepost.django, "
+    f"and then run: {GRANTS.format(role='your_role')}"
+)
+_INSUFFICIENT_PRIVILEGE = "42501"
+_CONFLICTS = ("40001", "40P01")
+"""The SQLSTATEs of a serialization failure and a deadlock. Another transaction has won, so neither is a fault."""
 
 
 class DatabaseLedger:
@@ -78,8 +88,42 @@ class DatabaseLedger:
                 raise misconfigured(self._name, cause.message, cause.next_step) from None
             if isinstance(cause, FencepostError):
                 raise cause from None
-            raise unavailable(self._name, str(error).partition("\n")[0], _CHECK_DATABASE) from error
+            remedy = _GRANT if sqlstate(cause) == _INSUFFICIENT_PRIVILEGE else _CHECK_DATABASE
+            raise unavailable(self._name, str(error).partition("\n")[0], remedy) from error
         return result
+
+    async def settle(
+        self,
+        leader: Leader,
+        attempt: Attempt,
+        ordinary: AttemptOutcome,
+        *,
+        started: bool,
+        raised: bool,
+        committing: bool,
+        rolled_back: bool,
+        error: BaseException | None,
+    ) -> AttemptOutcome:
+        """The outcome of an attempt that has failed. ``ordinary`` is what that would mean without a transaction.
+
+        Drivers disagree on which errors mean an outage or a lost commit. So the ledger is asked: if it answers, the
+        database is up, and its record shows whether the commit took place. Raises :class:`ResourceUnavailable` or
+        :class:`FenceError` only if nothing was applied.
+        """
+        try:
+            if rolled_back:
+                await self.call(LedgerSteps.begin, leader, attempt)
+            if (raised or committing) and (known := await self.call(LedgerSteps.look_up, leader, attempt)):
+                return (
+                    doubt(f"{ENDED.error}: {ordinary.error}") if known.result == UNFINISHED else replay(attempt, known)
+                )
+        except FencepostError:
+            if not (rolled_back or committing):
+                raise
+            return ENDED if rolled_back else unknown(f"its commit is unconfirmed: {ordinary.error}")
+        if started and ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY):
+            return ordinary
+        return again(ordinary.error) if started and sqlstate(error) not in _CONFLICTS else waits(ordinary.error)
 
     # -- where the driver may be used: on the event loop if it is async, and otherwise on a thread -----
 
@@ -90,6 +134,11 @@ class DatabaseLedger:
         """Claim before this process's first attempt of a term, since the leader's claim reaches only one worker."""
         if self.claimed != leader:
             self._judged(await self._transact(LedgerSteps.claim, leader, [attempt]), leader, 1)
+
+    async def leave_unfinished(self, leader: Leader, attempt: Attempt) -> None:
+        """Try to record that the command may be partly applied, so that its handler is not called again."""
+        with suppress(Exception):  # The attempt has ended, and nobody waits for this.
+            await self._transact(LedgerSteps.begin, leader, attempt)
 
     async def _transact(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         if not self._installed and steps is not LedgerSteps.install:

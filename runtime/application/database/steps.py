@@ -5,8 +5,7 @@ PostgreSQL an attempt locks only its command or lane while the handler runs. It 
 commits, under a shared lock on the fence row, which a claim must lock exclusively. So a claim waits only for commits,
 and no transaction of a lower token commits after it. On SQLite, the write lock orders all transactions.
 
-An attempt that calls its handler reads no records or lanes on PostgreSQL, and learns what it needs from its writes. At
-SERIALIZABLE, a read would lock a whole page of an index, and of all handlers that run at once only one could commit.
+On PostgreSQL, the usual attempt needs none of these steps, but only the two of ``scripts.py``.
 """
 
 from __future__ import annotations
@@ -20,42 +19,25 @@ from ....base.errors import ConfigurationError, FenceError
 from ....outbox.resource import Attempt, AttemptOutcome, StoredFence
 from ....resources.common.ledger.pruning import PruneResult, Row, choose_pruned
 from ....resources.common.ledger.records import check_fence, check_kept, check_release
-from ....resources.common.outcomes import Known, doubt, replay, superseded, waits
+from ....resources.common.outcomes import Known, doubt, replay, superseded
 from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
 from ....resources.postgres import guard_tables
 from ....resources.postgres import tables as postgres
-from ....resources.postgres.connection import PostgresBounds
 from ....resources.python.runner import Leader
 from ....resources.sqlite import guard
 from ....resources.sqlite import tables as sqlite
 from ...sources.drivers import Database, Steps
+from . import schema
+from .scripts import MUST_NOT_COMMIT, NO_LONG_WAITS, lock_key
 
-MUST_NOT_COMMIT = "a handler must not commit or roll back"
 UNFINISHED = b""
 """The result in a command's record while its handler runs. No real result is empty, since results are JSON."""
 ENDED = doubt(f"{MUST_NOT_COMMIT}, but its SQL ended the transaction, so it may be partly applied")
 
-_BOUNDS = PostgresBounds()
-_SETTINGS = (
-    f"SELECT ({postgres.DURABLE}) AS durable, set_config('idle_in_transaction_session_timeout', ?, true) AS idle"
-)
-_NO_LONG_WAITS = (
-    f"{_SETTINGS}, set_config('lock_timeout', ?, true)",
-    (str(_BOUNDS.idle_ns // 1_000_000), str(_BOUNDS.lock_ns // 1_000_000)),
-)
-"""For whatever locks the fence: the server ends a frozen holder's transaction before a claim gives up waiting."""
-_FOR_HANDLER = f"""{_SETTINGS}, {guard_tables.PASS} AS fenced,
-    (SELECT set_config('statement_timeout', ?, true) WHERE current_setting('statement_timeout') = '0')"""
-_NO_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
-"""PostgreSQL executes the query of such a cursor at the commit. It fails, so no commit succeeds while it is open."""
-
-_FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'format'"
-"""Unlike ``to_regclass``, it does not make the session remember an absence while another one creates the tables."""
 _READ_RECORD = "SELECT {} AS digest, {} AS result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 _READ_LANE = "SELECT incarnation, log_index FROM fencepost_lanes WHERE resource = ? AND lane = ?"
-_TOUCH_LANE = """INSERT INTO fencepost_lanes (resource, lane, incarnation, log_index) VALUES (?, ?, 0, 0)
-    ON CONFLICT (resource, lane) DO UPDATE SET log_index = fencepost_lanes.log_index RETURNING incarnation, log_index"""
-_WRITE_RECORD = f"{sqlite.INSERT_OPERATIONS} ({', '.join('?' * 12)}) ON CONFLICT (operation_id, resource) DO "
+_WRITE_RECORD = f"{sqlite.INSERT_OPERATIONS} ({', '.join('?' * 12)})"
+_WRITE_RESULT = "UPDATE fencepost_operations SET result = ? WHERE operation_id = ? AND resource = ?"
 _DELETE_RECORD = "DELETE FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 
 
@@ -75,29 +57,34 @@ class LedgerSteps:
             sql, parameters = re.sub(r"\$\d+", "?", sql), tuple(parameters[int(each) - 1] for each in numbers)
         return (sql if self._sqlite else sql.replace(sqlite.TABLE_PREFIX, f"{postgres.SCHEMA_NAME}.")), parameters
 
+    def is_sqlite(self) -> Steps[bool]:
+        yield from ()
+        return self._sqlite
+
+    def one_by_one(self, script: Sequence[str]) -> Steps[bool]:
+        """Execute a script with a driver that takes only single statements."""
+        for statement in script:
+            rows = yield statement, ()
+        return bool(rows)
+
     # -- transactions without a handler ----------------------------------------------------------------
 
     def prepare(self) -> Steps[None]:
         """Override the application's settings, so that each statement sees the latest commits and no wait is long."""
         if not self._sqlite:
             yield "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ()
-            yield _NO_LONG_WAITS
+            yield NO_LONG_WAITS, ()
 
     def install(self) -> Steps[bool]:
         """Create the tables, unless they exist. Returns whether the database is SQLite."""
         if self._sqlite:
-            for statement in (*sqlite.SCHEMA, *guard.SCHEMA):
+            for statement in schema.statements("sqlite"):
                 yield statement, ()
-        elif not (yield _FIND_TABLES, ()):
-            yield f"SELECT pg_advisory_xact_lock({postgres.SCHEMA_LOCK})", ()
-            if not (yield f"SELECT 1 WHERE ({postgres.HAS_TABLES})", ()):
-                # The script travels as a value, because drivers differ on several statements and on percent signs.
-                script = postgres.SCHEMA + guard_tables.SCHEMA + postgres.WRITE_FORMAT
-                yield "SELECT set_config('fencepost.script', ?, true) IS NULL", (script,)
-                yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
+        elif not (yield schema.FIND_TABLES, ()):
+            # The statement travels as a value, because drivers differ on percent signs.
+            yield "SELECT set_config('fencepost.script', ?, true) IS NULL", schema.statements("postgresql")
+            yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
         [(found,)] = yield self._tables.READ_FORMAT, ()
-        if found is None and self._sqlite:
-            yield sqlite.WRITE_FORMAT, (sqlite.SCHEMA_VERSION,)
         check_format(self._name, "its database", found, guard.FORMAT if self._sqlite else guard_tables.FORMAT)
         return self._sqlite
 
@@ -108,12 +95,12 @@ class LedgerSteps:
     def claim(self, leader: Leader, attempts: Sequence[Attempt] = ()) -> Steps[StoredFence | FenceError | None]:
         """Raise the fence, and return the previous one. A refusal is returned too, so that its record can commit."""
         if self._sqlite:
-            yield from self._lock("")
+            yield from self._lock()
         stored = yield from self.fence()
         try:
             # Lock only to raise the fence. Every worker claims, and the current term's commits hold the row.
             if check_fence(self._name, stored, *leader):
-                yield from self._lock("")  # The first claim finds no row to lock.
+                yield from self._lock()  # The first claim finds no row to lock.
                 stored = yield from self.fence(" FOR UPDATE")
             if check_fence(self._name, stored, *leader):
                 yield from self._raise_fence(leader)
@@ -126,7 +113,7 @@ class LedgerSteps:
         return stored
 
     def release(self, leader: Leader, owner: str) -> Steps[bool]:
-        yield from self._lock("")
+        yield from self._lock()
         if not check_release(self._name, (yield from self.fence(" FOR UPDATE")), leader.cluster_id, owner):
             return False
         for statement in sqlite.RELEASE if self._sqlite else [postgres.RELEASE]:
@@ -136,8 +123,8 @@ class LedgerSteps:
         return True
 
     def forget(self, leader: Leader, below: int, limit: int, begin: int) -> Steps[PruneResult]:
-        yield from self._lock("")
-        yield from self._check(leader, " FOR SHARE")
+        yield from self._lock()
+        yield from self.check(leader, " FOR SHARE")
         name, in_lanes = self._name, [] if self._sqlite else [True]
         newest = yield self._sql(self._tables.READ_NEWEST, *([] if self._sqlite else [name]))
         found = yield self._sql(self._tables.READ_OLDEST, name, leader.token.incarnation, begin, limit, *in_lanes)
@@ -156,35 +143,21 @@ class LedgerSteps:
 
     # -- an attempt ------------------------------------------------------------------------------------
 
-    def begin(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Steps[AttemptOutcome | None]:
-        """Return the attempt's outcome if the ledger decides it. Otherwise write its record, still without a result.
-
-        Above READ COMMITTED, the transaction does not see what was committed while it waited for the lock. Writing the
-        record or the lane's position then fails, and the attempt is repeated.
-        """
-        if not self._sqlite:
-            # The server ends the transaction of a frozen process soon after its attempt has timed out.
-            limit_ms = str(min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1))
-            yield _FOR_HANDLER, (limit_ms, limit_ms)
+    def begin(self, leader: Leader, attempt: Attempt) -> Steps[AttemptOutcome | None]:
+        """Return the attempt's outcome if the ledger decides it. Otherwise write its record, still without a result."""
         yield from self._take_turn(leader, attempt)
-        written = yield self._write(leader, attempt, UNFINISHED, "NOTHING" if self._sqlite else "NOTHING RETURNING 1")
-        if self._sqlite:  # RETURNING would need SQLite 3.35.
-            written = yield "SELECT 1 WHERE changes()", ()
-        if not written:
-            if (known := (yield from self._record(attempt))) is None:
-                return waits("its record is being deleted")
+        if known := (yield from self._record(attempt)):
             return ENDED if known.result == UNFINISHED else replay(attempt, known)
-        read_lane = self._sql(_READ_LANE if self._sqlite else _TOUCH_LANE, self._name, attempt.lane)
+        read_lane = self._sql(_READ_LANE, self._name, attempt.lane)
         if attempt.lane and (rows := (yield read_lane)) and rows[0] >= (leader.token.incarnation, attempt.index):
-            yield self._sql(_DELETE_RECORD, attempt.operation_id, self._name)
             return superseded(attempt, rows[0][1])
+        yield self._write(leader, attempt)
         return None
 
-    def before_handler(self) -> Steps[None]:
+    def enter_sqlite(self) -> Steps[None]:
         """Leave a mark that ends with the transaction, and let its writes pass the guards of SQL resources."""
-        if self._sqlite:
-            yield guard.ENTER, (self._name,)
-        yield "SAVEPOINT fencepost" if self._sqlite else _NO_COMMIT, ()
+        yield guard.ENTER, (self._name,)
+        yield "SAVEPOINT fencepost", ()
 
     def has_ended(self, attempt: Attempt) -> Steps[bool]:
         """Whether the handler's own SQL has rolled the transaction back."""
@@ -192,21 +165,20 @@ class LedgerSteps:
             return not (yield from self._record(attempt))
         return not (yield "SELECT 1 FROM pg_cursors WHERE name = 'fencepost'", ())
 
-    def finish(self, leader: Leader, attempt: Attempt, result: bytes) -> Steps[None]:
-        yield "RELEASE fencepost" if self._sqlite else "CLOSE fencepost", ()
-        yield self._write(leader, attempt, result, "UPDATE SET result = excluded.result")
+    def finish_sqlite(self, leader: Leader, attempt: Attempt, result: bytes) -> Steps[None]:
+        yield "RELEASE fencepost", ()
+        yield from self.write_result(attempt, result)
         if attempt.lane:
-            yield self._sql(sqlite.WRITE_LANE, self._name, attempt.lane, leader.token.incarnation, attempt.index)
-        if self._sqlite:
-            yield guard.LEAVE, ()
-        else:
-            yield _NO_LONG_WAITS
-            yield from self._check(leader, " FOR SHARE")
+            yield sqlite.WRITE_LANE, (self._name, attempt.lane, leader.token.incarnation, attempt.index)
+        yield guard.LEAVE, ()
 
-    def _write(self, leader: Leader, attempt: Attempt, result: bytes, if_exists: str) -> tuple[str, Sequence[Any]]:
+    def write_result(self, attempt: Attempt, result: bytes) -> Steps[None]:
+        yield self._sql(_WRITE_RESULT, result, attempt.operation_id, self._name)
+
+    def _write(self, leader: Leader, attempt: Attempt) -> tuple[str, Sequence[Any]]:
         command = (attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, attempt.index, attempt.number)
-        values = (self._name, *leader.token, leader.holder, time.time_ns(), *command, result)
-        return self._sql(_WRITE_RECORD + if_exists, *values)
+        values = (self._name, *leader.token, leader.holder, time.time_ns(), *command, UNFINISHED)
+        return self._sql(_WRITE_RECORD, *values)
 
     def _record(self, attempt: Attempt) -> Steps[Known | None]:
         """Read the command's record. On PostgreSQL, believe it only once this transaction has committed.
@@ -222,18 +194,18 @@ class LedgerSteps:
     # -- the fence -------------------------------------------------------------------------------------
 
     def _take_turn(self, leader: Leader, attempt: Attempt) -> Steps[None]:
-        yield from self._lock(f"lane {attempt.lane}" if attempt.lane else f"id {attempt.operation_id}")
-        yield from self._check(leader)
+        yield from self._lock(attempt)
+        yield from self.check(leader)
 
-    def _lock(self, key: str) -> Steps[None]:
-        """Lock a command or lane of this resource until the transaction ends, or with no key, its claims."""
+    def _lock(self, attempt: Attempt | None = None) -> Steps[None]:
+        """Lock a command or lane of this resource until the transaction ends, or with no attempt, its claims."""
         if self._sqlite:
             # Start with a write: a transaction that has already read fails instead of waiting for the write lock.
             yield "UPDATE fencepost_fence SET term = term WHERE 0", ()
         else:
-            yield self._sql(postgres.LOCK_FIRST_FENCE, f"{self._name} {key}".strip())
+            yield self._sql(postgres.LOCK_FIRST_FENCE, lock_key(self._name, attempt))
 
-    def _check(self, leader: Leader, lock: str = "") -> Steps[None]:
+    def check(self, leader: Leader, lock: str = "") -> Steps[None]:
         stored = yield from self.fence(lock)
         check_fence(self._name, stored, *leader)
         check_kept(self._name, stored, leader.token)

@@ -10,15 +10,21 @@ import asyncio
 import inspect
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError
 from ....base.foreign import is_instance
+from ....outbox.resource import Attempt, AttemptOutcome
 from ....resources.python.around import awaited
+from ....resources.python.call import printable
+from ....resources.python.runner import Leader
+from ....resources.sqlite.connection import primary_code
 from ...sources.drivers import Database, Steps, run, run_async
-from .steps import MUST_NOT_COMMIT, LedgerSteps
+from . import scripts
+from .scripts import MUST_NOT_COMMIT
+from .steps import LedgerSteps
 
 T = TypeVar("T")
 
@@ -38,6 +44,12 @@ class Transaction:
         self._awaits = awaits
         self._steps: LedgerSteps | None = None
         self._lent = False
+        self._driver: Any = connection
+        """The driver's own connection, which Django and SQLAlchemy wrap."""
+        self._sqlite = False
+        self._attempt: Attempt | None = None
+        self.rolled_back = False
+        """The handler's SQL has ended the transaction, so its later statements may have committed by themselves."""
 
     async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
         """Execute the statements of a method of :class:`LedgerSteps`."""
@@ -48,8 +60,62 @@ class Transaction:
 
         return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
 
+    async def admit(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
+        """Return the attempt's outcome if the ledger decides it, or None if its handler must be called."""
+        self._attempt = attempt
+        if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
+            await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
+        if not self._sqlite and await self._send(scripts.before_handler(self._resource, leader, attempt, timeout_s)):
+            return None
+        outcome = await self.run(LedgerSteps.begin, leader, attempt)
+        if self._sqlite and not outcome:
+            await self.run(LedgerSteps.enter_sqlite)
+        elif outcome and not self._sqlite:
+            await self._send([scripts.ALLOW_COMMIT])
+        return outcome
+
     async def lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
         """Call ``handler(*arguments, connection)``, which may not end the transaction, and write its ORM changes."""
+        try:
+            return await self._lend(handler, *arguments)
+        except (Exception, asyncio.CancelledError) as error:
+            if not _explains_a_rollback(error):
+                with suppress(Exception):  # A transaction that has failed refuses to read.
+                    self.rolled_back = await self.run(LedgerSteps.has_ended, self._attempt)
+            raise
+
+    async def record(self, leader: Leader, attempt: Attempt, result: bytes) -> None:
+        """Write the handler's result. Once this has returned, no claim can succeed before the transaction ends."""
+        if self._sqlite:
+            self.rolled_back = await self.run(LedgerSteps.has_ended, attempt)
+            await self.run(LedgerSteps.finish_sqlite, leader, attempt, result)
+            return
+        try:
+            holds_fence = await self._send(scripts.after_handler(self._resource, leader, attempt, result))
+        except Exception as error:  # It is raised again.
+            self.rolled_back = scripts.sqlstate(error) == scripts.NO_SUCH_CURSOR
+            raise
+        if not holds_fence:
+            await self.run(LedgerSteps.check, leader)  # This raises the reason.
+            raise RuntimeError("the fence has changed during the transaction")
+
+    async def _send(self, script: list[str]) -> bool:
+        """Execute a script, in one round trip if the driver can. Returns whether its last statement gave a row."""
+        driver = self._driver
+        if is_instance(driver, "asyncpg", "Connection", "PoolConnectionProxy"):
+            return bool((await driver.execute(";".join(script))).endswith(" 1"))
+        if is_instance(driver, "psycopg2", "connection"):
+            with driver.cursor() as cursor:
+                cursor.execute(";".join(script))
+                return bool(cursor.rowcount == 1)
+        if is_instance(driver, "psycopg", "BaseConnection") and not driver.pgconn.pipeline_status:
+            cursor = await _resolved(driver.cursor().execute(";".join(script), prepare=False, binary=False))
+            while cursor.nextset():
+                pass
+            return bool(cursor.rowcount == 1)
+        return await self.run(LedgerSteps.one_by_one, script)
+
+    async def _lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
         self._lent = True
         try:
             result = await _resolved(handler(*arguments, self.connection))
@@ -99,11 +165,13 @@ class Transaction:
                 connection.set_autocommit(True)
             stack.enter_context(atomic(using=connection.alias, durable=True))
             stack.enter_context(connection.execute_wrapper(self._execute_in_django))
+            self._driver = connection.connection
         else:
             raise ConfigurationError(
                 f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
                 next_step="return a connection of sqlite3, psycopg, psycopg2, asyncpg or Django, or use SQLAlchemy",
             )
+        self._sqlite = await self.run(LedgerSteps.is_sqlite)
 
     async def _synchronously(self, function: Callable[[Any], Any]) -> Any:
         return await self.connection.run_sync(function) if self._awaits else function(self.connection)
@@ -121,6 +189,7 @@ class Transaction:
 
         context = (target.get_transaction() or target.begin()).__enter__()
         connection = target.connection() if is_instance(target, "sqlalchemy", "Session") else target
+        self._driver = connection.connection.driver_connection
         for name, listener in (("commit", committing), ("before_cursor_execute", executing)):
             event.listen(connection, name, listener)
             self._stack.callback(event.remove, connection, name, listener)
@@ -240,3 +309,9 @@ def _is_idle(driver: Any) -> bool:
 
 def _is_django(connection: Any) -> bool:
     return getattr(connection, "vendor", "") in ("sqlite", "postgresql")
+
+
+def _explains_a_rollback(error: BaseException) -> bool:
+    """Whether the transaction has ended with this very error: a refused commit, or a disk that fails under SQLite."""
+    code = primary_code(error.__cause__ or error)
+    return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) or MUST_NOT_COMMIT in printable(error)

@@ -65,6 +65,27 @@ async def test_handlers_run_side_by_side_and_a_claim_excludes_them_without_waiti
     assert check_ledger(bank.ledger()) == []
 
 
+@using("postgres:psycopg")
+async def test_a_claim_waits_for_a_transaction_between_its_last_check_and_its_commit(bank):
+    """A deferred trigger holds the transaction there. If the claim passed, a lower token would commit after it."""
+    old, new = await bank.resource(), await bank.resource(token=None)
+    gate = await asyncpg.connect(bank.url)
+    bank.stack.push_async_callback(gate.close)
+    await gate.execute("""SELECT pg_advisory_lock(1);
+        CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
+            AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON payments INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION hold()""")
+    committing = asyncio.create_task(outcome_of(old, attempt("a")))
+    await lock_waits(bank)
+    claim = asyncio.create_task(new.claim(NEW, "n2"))
+    await eventually_async(lambda: claim.done() or len(bank.query("SELECT 1 FROM pg_locks WHERE NOT granted")) == 2)
+    overtook = claim.done()
+    await gate.close()
+    outcome, _ = await asyncio.gather(committing, claim)
+    assert (overtook, outcome.status, check_ledger(bank.ledger())) == (False, AttemptStatus.SUCCEEDED, [])
+
+
 @on_postgres
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
 async def test_of_two_attempts_at_once_one_is_applied_at_any_isolation_level(bank, level):

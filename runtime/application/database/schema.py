@@ -1,0 +1,50 @@
+"""The statements that create the ledger, for its first use and for the application's migrations."""
+
+from __future__ import annotations
+
+from ....resources.postgres import guard_tables
+from ....resources.postgres import tables as postgres
+from ....resources.sqlite import guard
+from ....resources.sqlite import tables as sqlite
+
+GRANTS = (
+    "GRANT USAGE ON SCHEMA fencepost TO {role}; "
+    "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA fencepost TO {role}"
+)
+FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'format'"
+"""Unlike ``to_regclass``, it does not make the session remember an absence while another one creates the tables."""
+
+_GROUPS = """SELECT DISTINCT grantee::regrole FROM (
+        SELECT coalesce(datacl, acldefault('d', datdba)) FROM pg_database WHERE datname = current_database()
+        UNION ALL SELECT coalesce(nspacl, acldefault('n', nspowner)) FROM pg_namespace WHERE nspname = 'fencepost'
+    ) AS lists (list), aclexplode(list)
+    WHERE privilege_type = 'CREATE' AND grantee <> 0 AND pg_has_role(grantee, 'USAGE')
+        AND current_setting('is_superuser') = 'off'"""
+"""The roles from which this login has the right to create the ledger.
+
+A table belongs to the login that creates it. Any other login of such a role could have been the first, so all of them
+get the use of the tables. A superuser counts as a member of every role, and therefore grants nothing.
+"""
+
+_ON_POSTGRES = f"""DO $ledger$ DECLARE creator regrole; BEGIN
+PERFORM pg_advisory_xact_lock({postgres.SCHEMA_LOCK});
+IF NOT EXISTS ({FIND_TABLES}) THEN
+EXECUTE $tables${postgres.SCHEMA}{guard_tables.SCHEMA}{postgres.WRITE_FORMAT}$tables$;
+FOR creator IN {_GROUPS} LOOP
+    EXECUTE format('{GRANTS.format(role="%1$s")}', creator);
+END LOOP;
+END IF;
+END $ledger$"""
+
+
+def statements(dialect: str) -> list[str]:
+    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``. It may contain percent signs."""
+    if dialect == "sqlite":
+        return [*sqlite.SCHEMA, *guard.SCHEMA, sqlite.WRITE_FORMAT.replace("?", str(sqlite.SCHEMA_VERSION))]
+    return [_ON_POSTGRES]
+
+
+def tables(dialect: str) -> list[str]:
+    """The tables that hold the fence and the records. Once they are emptied, the ledger is as new."""
+    prefix = sqlite.TABLE_PREFIX if dialect == "sqlite" else f"{postgres.SCHEMA_NAME}."
+    return [prefix + each for each in ("fence", "claims", "operations", "lanes", "refusals")]
