@@ -383,7 +383,7 @@ class WiredNode:
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
             rows,
-            MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
+            MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(
                 self.applier.cluster,

@@ -21,6 +21,7 @@ from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ...raft.node.loop import RaftLoop
 from ..members import AddMember, MemberChange, MemberRequest, Membership, PromoteMember, RemoveMember
 from ..method import serves
+from .transfer import Drain, Draining
 
 _NODE_ID = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _ADDRESS = re.compile(r"\S+:[0-9]{1,5}")
@@ -34,6 +35,7 @@ class MemberCalls:
     """Membership changes, driven by the leader. ``member.list`` is in :mod:`.queries`."""
 
     loop: RaftLoop
+    effects: Draining
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
@@ -108,7 +110,7 @@ class MemberCalls:
         if request.dry_run:
             reply(MemberChange(dry_run=True, configuration=Membership.of(planned)), None)
         else:
-            _MembershipChange(self, reply, request.limit_s, steps).next_step()
+            _MembershipChange(self, reply, request.limit_s, steps).begin()
 
 
 def _checked(node: str) -> str:
@@ -133,11 +135,22 @@ class _MembershipChange:
         self._committing = False
         """Whether the current change may already be in the log. If so, a timeout leaves the outcome unknown."""
         self._why_not_yet = "the leader has not processed it yet"
-        self._call = PendingCall(calls.loop, reply, timeout_s, self._overdue)
+        self._reply, self._timeout_s, self._drain = reply, timeout_s, Drain(calls.effects)
+        self._call = PendingCall(calls.loop, self._finish, timeout_s, self._overdue)
         pause_ns = calls.loop.raft.options.heartbeat_interval
         self._pause_s = pause_ns / 1e9
         self._last_try_ns = calls.loop.now() + int(timeout_s * 1e9) - 2 * pause_ns
         """No retry starts after this time, because the call would time out during the retry with an unknown outcome."""
+
+    def begin(self) -> None:
+        if self._node == self._loop.raft.node_id:  # The leader is removing itself.
+            self._drain.begin(self._call, self._timeout_s, self.next_step)
+        else:
+            self.next_step()
+
+    def _finish(self, body: MemberChange | None, error: BaseException | None) -> None:
+        self._drain.end()
+        self._reply(body, error)
 
     def next_step(self) -> None:
         self._committing = True

@@ -37,6 +37,8 @@ def readiness(
 def _leader(loop: RaftLoop) -> Check:
     raft = loop.raft
     if raft.role is Role.LEADER:
+        if raft.disk_is_stalled():  # A sole voter does not step down for this.
+            return Check(False, "leads, but a write to its disk has stalled")
         held = loop.holds_lease()
         return Check(held, "leads" if held else "leads, but its lease has expired")
     return Check(bool(raft.leader), f"follows {raft.leader}" if raft.leader else "knows no leader")

@@ -1,6 +1,6 @@
 """``cluster.transfer_leader`` and ``cluster.step_down``.
 
-A transfer first drains running effects, for a bounded time. If the target does not take over, this leader resumes.
+Both first drain running effects, for a bounded time. If a transfer fails, this leader resumes.
 """
 
 from __future__ import annotations
@@ -34,6 +34,32 @@ class Draining(Protocol):
 
 
 @dataclass
+class Drain:
+    """Lets the running effects finish before an operator's call ends this node's leadership."""
+
+    effects: Draining
+    completed: bool | None = None
+    """Whether they finished in time; None while they are awaited."""
+    _begun: bool = False
+
+    def begin(self, call: PendingCall, timeout_s: float, then: Callable[[], None]) -> None:
+        """Stop dispatching until :meth:`end`. Calls ``then`` once, when no effect runs or the wait is over."""
+
+        def go_on(completed: bool) -> None:
+            if self.completed is None and not call.ended:
+                self.completed = completed
+                then()
+
+        self._begun = True
+        call.later(min(timeout_s / 2, DRAIN_S), lambda: go_on(False))
+        self.effects.begin_drain(lambda: go_on(True))
+
+    def end(self) -> None:
+        if self._begun:
+            self.effects.end_drain()
+
+
+@dataclass
 class TransferCalls:
     """Transfers leadership when an operator requests it, and before a planned stop."""
 
@@ -43,32 +69,32 @@ class TransferCalls:
 
     @serves(TransferLeader)
     def transfer_leader(self, request: TransferLeader, reply: Reply[Leader]) -> None:
-        require_leader(self.loop, self.leader_address)
-        timeout_s, target = request.limit_s, request.target
-        extra: dict[str, bool] = {}
+        def transfer(call: PendingCall) -> None:
+            self.loop.transfer_leadership(request.target, call.contained_sink(_TransferSink(self, call)))
 
-        def finish(body: Any, error: BaseException | None) -> None:
-            self.effects.end_drain()
-            reply(body and Leader(body.leader, body.term, **extra), error)
-
-        def transfer(drained: bool) -> None:
-            # Start the transfer only once: when the drain ends or times out, whichever happens first.
-            if not extra and not call.ended:
-                extra["drained"] = drained
-                self.loop.transfer_leadership(target, call.contained_sink(_TransferSink(self, call)))
-
-        call = PendingCall(self.loop, finish, timeout_s, _no_leader_seen)
-        call.later(min(timeout_s / 2, DRAIN_S), lambda: transfer(False))
-        self.effects.begin_drain(lambda: transfer(True))
+        self._after_drain(request.limit_s, reply, transfer)
 
     @serves(StepDown)
     def step_down(self, request: StepDown, reply: Reply[Leader]) -> None:
+        deadline_ns = self.loop.now() + int(request.limit_s * 1e9)
+
+        def step_down(call: PendingCall) -> None:
+            sink = call.contained_sink(_TransferSink(self, call, may_be_reelected=True))
+            self.loop.transfers.begun(sink, deadline_ns)
+            self.loop.step_down("an operator asked for it")
+
+        self._after_drain(request.limit_s, reply, step_down)
+
+    def _after_drain(self, timeout_s: float, reply: Reply[Leader], act: Callable[[PendingCall], None]) -> None:
         require_leader(self.loop, self.leader_address)
-        timeout_s = request.limit_s
-        call = PendingCall(self.loop, reply, timeout_s, _no_leader_seen)
-        sink = call.contained_sink(_TransferSink(self, call, may_be_reelected=True))
-        self.loop.transfers.begun(sink, self.loop.now() + int(timeout_s * 1e9))
-        self.loop.step_down("an operator asked for it")
+        drain = Drain(self.effects)
+
+        def finish(body: Any, error: BaseException | None) -> None:
+            drain.end()
+            reply(body and Leader(body.leader, body.term, drain.completed), error)
+
+        call = PendingCall(self.loop, finish, timeout_s, _no_leader_seen)
+        drain.begin(call, timeout_s, lambda: act(call))
 
     async def hand_over(self, timeout_s: float) -> str:
         """Transfer leadership before a planned stop. Returns the new leader, or "".

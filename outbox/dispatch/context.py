@@ -13,6 +13,7 @@ from ..resource import Resource
 from ..state.codec import TIME_NS_MAX, OutcomeRow, Retention
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
+from .calls.batch import Batch
 from .calls.runtime import GuardedRuntime
 from .definition import Definition
 from .late_successes import LateSuccesses
@@ -61,6 +62,10 @@ class EffectsContext:
     """A command with a later not-before time waits, because a source may hold an unread cancellation of it."""
     late_source: str = ""
     """A source that has kept such commands waiting for longer than a read should take."""
+    step_down_reasons: dict[str, str] = field(default_factory=dict)
+    """By resource: why another node should lead. The leader drains, and steps down if a reason is still here."""
+    running_apart: Batch | None = None
+    """The one call of this term that runs apart (see ``choosing.interruptions``), while it runs."""
     unanswered: set[int] = field(default_factory=set)
     """The indexes of the commands for which a call of this term got no answer.
 

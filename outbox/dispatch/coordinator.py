@@ -42,6 +42,9 @@ from .tenure import Tenure
 
 _LOG = get_logger("fencepost.effects")
 
+STEP_DOWN_DRAIN_NS = 35_000_000_000
+"""How long a leader that cannot reach a resource waits for its running calls. It exceeds their default timeout."""
+
 
 class EffectsCoordinator:
     """Observes the node's loop (``raft.node.observers.LoopObserver``), and runs effects while the node leads."""
@@ -81,6 +84,8 @@ class EffectsCoordinator:
         """The number of drains in progress."""
         self._when_idle: list[Callable[[], None]] = []
         self._handing_over = False
+        self._step_down_at_ns = 0
+        """The monotonic time at which the drain before a step-down ends; 0 if there is no such drain."""
         self._context = EffectsContext(
             node_id=node_id,
             node_loop=node_loop,
@@ -155,6 +160,8 @@ class EffectsCoordinator:
                 _LOG.info("resource_reloaded", resource=name, change=change)
         if tenure is None:
             return
+        if self._context.step_down_reasons or self._step_down_at_ns:
+            self._drain_and_step_down(tenure, now)
         wake_ns = tenure.pump()
         if wake_ns:
             self._arm_wake(wake_ns, self._node_loop.cluster_time_ns())
@@ -213,8 +220,21 @@ class EffectsCoordinator:
         self._resume()
         self._node_loop.wake()
 
+    def _drain_and_step_down(self, tenure: Tenure, now: int) -> None:
+        """Without the drain, one resource's outage would put the running commands of the others in doubt."""
+        reasons = self._context.step_down_reasons
+        if not reasons:  # The resource has come back, or a reload has replaced it.
+            self._step_down_at_ns = 0
+            self._resume()
+            return
+        if not self._step_down_at_ns:
+            self._step_down_at_ns = now + STEP_DOWN_DRAIN_NS
+            tenure.drain()
+        if tenure.idle or now >= self._step_down_at_ns:
+            self._node_loop.step_down("; ".join(reasons.values()))
+
     def _resume(self) -> None:
-        if self._tenure is not None and not self._drains and not self._handing_over:
+        if self._tenure is not None and not (self._drains or self._handing_over or self._step_down_at_ns):
             self._tenure.resume()
 
     def _notify_idle(self) -> None:
@@ -358,7 +378,7 @@ class EffectsCoordinator:
             _LOG.info("authority_revoked", token=str(tenure.authority.token))
         self._stages = StageClock()
         self._stages.start(self._clock.monotonic_ns())
-        self._handing_over = False
+        self._handing_over, self._step_down_at_ns = False, 0
         self._notify_idle()
 
     def _arm_wake(self, at_cluster_ns: int, now_cluster_ns: int) -> None:

@@ -189,9 +189,13 @@ class Dispatcher:
             if not self._authority.valid():
                 break
             limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
-            commands = self.breakers.take(queue, limit, concurrency, cluster_now) if limit else []
+            if not limit:
+                due_ns = self.rate.ready_at_ns()
+                break
+            apart = self._context.running_apart is None
+            commands = self.breakers.take(queue, limit, concurrency, cluster_now, apart=apart)
             if not commands:
-                due_ns = self.breakers.due_ns(queue, concurrency, cluster_now) if limit else self.rate.ready_at_ns()
+                due_ns = self.breakers.due_ns(queue, concurrency, cluster_now, apart=apart)
                 break
             self.rate.started(len(commands), cluster_now)
             started.append(self._start(commands))
@@ -210,7 +214,8 @@ class Dispatcher:
     def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
         if self._held and any(each.operation_id in self._held for each in commands):
             return False
-        return not any(map(_WAITS, commands))
+        # A command that may kill this process must have its attempt on record, or it would never run out of attempts.
+        return commands[0] not in self.queue.apart and not any(map(_WAITS, commands))
 
     def _may_defer(self, commands: list[CommandRecord]) -> bool:
         """Whether the batch's log entries may wait for the next log write. A crash is then more likely to lose them."""
@@ -239,6 +244,8 @@ class Dispatcher:
         batch.deferred = batch.before_commit and self._may_defer(commands)
         self._running += 1
         self._batches.add(batch)
+        if commands[0] in self.queue.apart:
+            self._context.running_apart = batch
         if batch.before_commit:
             self._dispatches.propose_now(batch, rows, deferred=batch.deferred)
             self._execute(batch)
@@ -416,7 +423,7 @@ class Dispatcher:
 
     def late(self, batch: Batch) -> None:
         """Keep the successes of a batch whose outcomes could not be committed."""
-        self._batches.discard(batch)
+        self._remove(batch)
         rows = [
             OutcomeRow(command.index, attempt.number, AttemptVerdict.SUCCEEDED, outcome.result, "", 0)
             for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
@@ -448,7 +455,12 @@ class Dispatcher:
 
     def _end(self, batch: Batch) -> None:
         self._running -= 1
+        self._remove(batch)
+
+    def _remove(self, batch: Batch) -> None:
         self._batches.discard(batch)
+        if self._context.running_apart is batch:
+            self._context.running_apart = None
 
     def _release_lanes(self, batch: Batch) -> None:
         for lane in dict.fromkeys(filter(None, map(_LANE, batch.commands))):
@@ -475,7 +487,7 @@ class Dispatcher:
 
     def finished(self, batch: Batch) -> None:
         """Called when the batch's outcome entry is applied. Queues the commands that need another attempt."""
-        self._batches.discard(batch)
+        self._remove(batch)
         for callback in batch.afterwards:
             callback()
         if self._held or self._context.unanswered:

@@ -188,6 +188,7 @@ class ResourceSession:
             if timer is not None:
                 timer.cancel()
         self.retry = self.overdue = None
+        self._context.step_down_reasons.pop(self.name, None)
 
     def _is_active(self) -> bool:
         return self.state in (ActivationState.ACTIVE, ActivationState.DRAINING)
@@ -285,6 +286,8 @@ class ResourceSession:
             return f"{name} has asked for a pause, which ends in {until}"
         if breakers.ready_at_ns(command, now_ns):
             return f"every call of {command.effect!r} fails, so it gets one command at a time; the next in {until}"
+        if command in self.dispatcher.queue.apart:
+            return "it was interrupted twice, and such commands run one at a time, in case one kills its process"
         if self._managed.definition.dispatch.interval_ns:
             return f"it is queued behind the rate limit of {name}"
         return f"it is queued, and starts as soon as {name} has a call free"
@@ -385,14 +388,16 @@ class ResourceSession:
 
     def _overdue(self) -> None:
         """A required resource has been unreachable for too long. Step down, since another node may reach it."""
-        if self._authority.revoked:
+        if self._authority.revoked or self.name in self._context.step_down_reasons:
             return
         self.overdue = None
-        step_down = self._managed.step_downs < STEP_DOWNS_MAX
+        step_down = self._managed.step_downs < STEP_DOWNS_MAX and not self._context.node_loop.is_sole_voter()
         _LOG.error("required_resource_unreachable", resource=self.name, error=self.last_error, hands_on=step_down)
         if step_down:
             self._managed.step_downs += 1
-            self._context.node_loop.step_down(f"required resource {self.name} is not active: {self.last_error}")
+            reason = f"required resource {self.name} is not active: {self.last_error}"
+            self._context.step_down_reasons[self.name] = reason
+            self._context.node_loop.wake()
 
 
 def _placed_after(pending: dict[int, CommandRecord], place: int) -> list[CommandRecord]:

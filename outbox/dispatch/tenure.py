@@ -50,6 +50,7 @@ class Tenure:
         """Whether this node has applied everything that earlier leaders committed."""
         self._context = context
         context.unanswered.clear()
+        context.running_apart = None
         self._stages = stages
         self._term_start_index = context.node_loop.term_start_index()
         self._draining = False
@@ -290,6 +291,9 @@ class Tenure:
                 earliest = wake_ns
         for session in self._sessions.values():
             session.pruner.pump()
+        if batch := self._context.running_apart:  # Every other resource is asked first for the next such call.
+            name = batch.commands[0].resource
+            self._sessions[name] = self._sessions.pop(name)
         return now_ns if scanning else earliest
 
     def has_come_due(self, since_ns: int) -> bool:

@@ -13,7 +13,7 @@ from .transfer import drive_transfer
 
 def leader_tick(state: RaftState) -> None:
     """Step down if the disk has stalled, otherwise send heartbeats. ``step`` has already checked the quorum."""
-    if state.disk_is_stalled():
+    if state.disk_is_stalled() and not state.is_sole_voter:
         state.become_follower(state.current_term, "", "own disk stalled")
         return
     interval = state.options.heartbeat_interval
@@ -55,7 +55,9 @@ def leader_deadline(state: RaftState) -> int:
         if _owes_commit_notice(state, progress):
             deadline = min(deadline, progress.sent_at + state.options.commit_notice_delay)
     if state.pending_writes:
-        deadline = min(deadline, state.pending_writes[0].started_at + state.options.stall_bound + 1)
+        stalled_at = state.pending_writes[0].started_at + state.options.stall_bound + 1
+        if stalled_at < deadline and not state.is_sole_voter:
+            deadline = stalled_at
     if state.options.check_quorum:
         deadline = min(deadline, state.quorum_contact + state.options.election_timeout)
     if state.transfer is not None:

@@ -222,6 +222,11 @@ class RaftState:
         return self.configuration.is_voter(self.node_id)
 
     @property
+    def is_sole_voter(self) -> bool:
+        """Whether no other node could lead. Stepping down would then only interrupt this node's work."""
+        return self.is_voter and not self.voting_peers
+
+    @property
     def may_be_needed(self) -> bool:
         """Whether this node is a voter in the newest committed configuration or in any later one.
 

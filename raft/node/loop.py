@@ -304,6 +304,9 @@ class RaftLoop:
     def step_down(self, reason: str) -> None:
         self.feed(StepDown(self._clock.monotonic_ns(), reason))
 
+    def is_sole_voter(self) -> bool:
+        return self.raft.is_sole_voter
+
     def campaign(self) -> None:
         self.feed(Campaign(self._clock.monotonic_ns()))
 
@@ -475,7 +478,8 @@ class RaftLoop:
         if late > self.raft.options.stall_bound:
             # The loop has stalled for too long. A leader that makes no progress must let another node take over.
             _LOG.warning("event loop stalled", seconds=late / 1e9)
-            self._inbox.append(StepDown(now, "event loop stalled"))
+            if not self.is_sole_voter():
+                self._inbox.append(StepDown(now, "event loop stalled"))
         self._inbox.append(Tick(now))
         self._expire_due = True
         self._run()

@@ -18,6 +18,7 @@ from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
+from ...outbox.dispatch.choosing.interruptions import WORKER_LOST
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
 from ..common.adapter import fence_of
 from ..common.errors import unavailable
@@ -110,6 +111,10 @@ class ServiceResource(HandlerAdapter):
         self._batch_bytes = BATCH_BYTES
         self._rejections: dict[FencingToken, FenceError] = {}
         """A rejection of the token that the next ``execute`` raises, because its own batch had outcomes to return."""
+        self._fence_errors = protocol.REJECTIONS if self.guarantee is Guarantee.FENCED else {}
+        """Any other resource has no fence at its target. Its handler has met the fence of something else, after doing
+        an unknown part of its work.
+        """
         self._clocks = WorkerClocks(name)
         self._has_ledger = False
         self._answering = True
@@ -125,7 +130,7 @@ class ServiceResource(HandlerAdapter):
     def remedy(self, error: str) -> str:
         if error == _TOO_LARGE:
             return "raise the balancer's limit for request bodies, such as client_max_body_size in nginx"
-        return _CHECK_SERVICE if error.startswith(("no answer from a worker", "the worker refuses")) else ""
+        return _CHECK_SERVICE if error.startswith((WORKER_LOST, "the worker refuses")) else ""
 
     async def open(self) -> None:
         """Prepare the client without connecting. Raises :class:`ConfigurationError` for a missing library or file."""
@@ -279,7 +284,7 @@ class ServiceResource(HandlerAdapter):
         except NotSent as error:
             raise self._unreachable(error) from error
         except NoAnswer as error:
-            why = f"no answer from a worker: {error}"
+            why = f"{WORKER_LOST}: {error}"
             if whole:
                 # The dispatcher retries the commands of a batch that raised alone. So one that kills its worker cannot
                 # use up the attempts of the others.
@@ -287,7 +292,7 @@ class ServiceResource(HandlerAdapter):
             return [unknown(why)] * len(commands)
         outcomes = []
         for command, verdict in zip(commands, reply.outcomes, strict=True):
-            if rejection := protocol.REJECTIONS.get(verdict.outcome):
+            if rejection := self._fence_errors.get(verdict.outcome):
                 self._rejections[token] = rejection(_reason(verdict))
             outcomes.append(BEHIND if rejection else self._outcome(verdict, command))
         return outcomes
@@ -317,7 +322,7 @@ class ServiceResource(HandlerAdapter):
         except NotSent as error:
             raise self._unreachable(error) from error
         except NoAnswer as error:
-            return unknown(f"no answer from a worker: {error}")
+            return unknown(f"{WORKER_LOST}: {error}")
         return self._outcome(reply, command)
 
     def _command(self, attempt: Attempt) -> Command:
@@ -344,7 +349,7 @@ class ServiceResource(HandlerAdapter):
         except values.InvalidValue as error:
             return Lookup(error=f"payload: {error}")
         except (NotSent, NoAnswer) as error:
-            return Lookup(error=f"no answer from a worker: {error}", transient=True)
+            return Lookup(error=f"{WORKER_LOST}: {error}", transient=True)
         if reply.outcome == "done":
             return Lookup(Found.APPLIED, self._result(reply, attempt.operation_id))
         if reply.outcome == "not_applied":
@@ -415,8 +420,8 @@ class ServiceResource(HandlerAdapter):
         self._answering = True
         if reply.clock:
             self._clocks.observe(reply.clock, sent, time.time())
-        if action != "describe" and reply.outcome in protocol.REJECTIONS:
-            raise protocol.REJECTIONS[reply.outcome](_reason(reply))
+        if action != "describe" and reply.outcome in self._fence_errors:
+            raise self._fence_errors[reply.outcome](_reason(reply))
         return reply
 
     def _timeout_s(self, effect: str) -> float:

@@ -261,7 +261,7 @@ def test_step_down_reports_the_next_leader() -> None:
         old = world.active_leader()
         reply = world.reply(old, "cluster.step_down")
         new = world.active_leader()
-        assert reply == {"leader": new.name, "term": new.raft.current_term}
+        assert reply == {"leader": new.name, "term": new.raft.current_term, "drained": True}
         assert not old.leads
 
 

@@ -38,8 +38,8 @@ def transfer_leader(session: Session, node: str) -> None:
 @subcommand(
     examples=("fencepost cluster step-down", "fencepost cluster step-down --timeout 10s -o json"),
     short_help="Make the leader step down.",
-    help="Make the leader step down immediately, without a successor. A new one is elected after an election "
-    "timeout. Prefer `transfer-leader`.",
+    help="Make the leader step down without a successor. Running effects get up to 3 s to finish. A new leader is "
+    "elected after an election timeout. Prefer `transfer-leader`.",
 )
 def step_down(session: Session) -> None:
     _hand_over(session, StepDown())

@@ -7,7 +7,8 @@ same way, and must not stop the others. Only an answer, which is a success or a 
   others were answered fails for its own reasons, so it does not count.
 - For a few seconds after its last answer, the target is not taken to be down. An open breaker then still lets each
   command try once. After that it lets through only *probes*: single commands, with pauses between them.
-- The probe is the command that is most likely to succeed, which is one with the fewest attempts.
+- First attempts and retries take turns as probes, and retries have a pause of their own, which first attempts do not
+  extend. Every other retry is the one that has been due longest, so none starves. The rest have the fewest attempts.
 
 Retries, and the commands of an open breaker, wait in the queue's side lines. These take turns with its main line and
 never get all the calls, so that other commands neither queue behind them nor wait for their timeouts.
@@ -18,8 +19,9 @@ All of this only delays attempts, so none of it is replicated. Times are cluster
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from operator import attrgetter
 
 from ....base.backoff import backoff
@@ -59,6 +61,10 @@ class _Breaker:
     probes: int = 0
     probed_ns: int = 0
     """When the breaker opened, or a call last started or failed while it was open."""
+    retries: int = 0
+    retried_ns: int = 0
+    """Like ``probes`` and ``probed_ns``, for retries only."""
+    retry_is_next: bool = False
     asked: tuple[int, str | int] = (0, "")
     """The end and the lane of the longest ``Retry-After`` since the last answer."""
     held_until_ns: int = 0
@@ -83,57 +89,86 @@ class Breakers:
         self._side_calls: dict[CommandRecord, SideLine] = {}
         """The first command and the line of each call that is likely to fail and may still be running."""
 
-    def take(self, queue: DispatchQueue, limit: int, concurrency: int, now_ns: int) -> list[CommandRecord]:
-        """The commands for the next call, at most ``limit``. If there are none, :meth:`due_ns` says when to ask."""
-        if not self._breakers and not queue.side_lines:
+    def take(
+        self, queue: DispatchQueue, limit: int, concurrency: int, now_ns: int, *, apart: bool = True
+    ) -> list[CommandRecord]:
+        """The commands for the next call, at most ``limit``. If there are none, :meth:`due_ns` says when to ask.
+
+        ``apart`` says whether it may be a call that runs apart.
+        """
+        if not self._breakers and not queue.side_lines and not queue.apart:
             return queue.take(limit)
-        if not (self._side_is_next and self._next_line(queue, concurrency, now_ns)):
-            commands = queue.take(limit, self._line_of)
+        line_of = partial(self._line_of, apart=queue.apart)
+        if not (self._side_is_next and self._next_line(self._lines(queue, concurrency, apart), now_ns)):
+            commands = queue.take(limit, line_of)
             if commands:
                 self._side_is_next = True
                 return commands
         self._side_is_next = False
-        line = self._next_line(queue, concurrency, now_ns)
+        lines = self._lines(queue, concurrency, apart)
+        line = self._next_line(lines, now_ns)
         if line is None:
             return []
         breaker = self._breakers.get(line.effect) or _Breaker()
-        is_probe = bool(self._probe_at_ns(line, now_ns))
+        is_probe, is_retry, newest = bool(self._probe_at_ns(line, now_ns)), line.attempts > 0, False
         # A long run of bad commands may lie at either end of the line, so probes come from both ends in turn.
-        newest = is_probe and (breaker.costly or breaker.probes % 2 == 0)
-        alone = is_probe or 0 < breaker.alone_from <= line.attempts
-        commands = queue.take(1 if alone else limit, self._line_of, line, newest=newest)
+        if is_probe and is_retry and breaker.retries % 2 == 0:
+            line = queue.longest_due([each for each in lines if each.effect == line.effect and each.attempts > 0])
+        elif is_probe:
+            newest = is_retry or breaker.costly or (breaker.probes - breaker.retries) % 2 == 0
+        alone = is_probe or line.apart or 0 < breaker.alone_from <= line.attempts
+        commands = queue.take(1 if alone else limit, line_of, line, newest=newest)
         if commands and self._is_suspect(line):
             self._side_calls[commands[0]] = line
         if commands and is_probe:
             breaker.probes += 1
-            breaker.probed_ns = self._probed_ns = now_ns
+            breaker.retries += is_retry
+            breaker.retry_is_next = not is_retry
+            self._pause(breaker, now_ns, after_retry=is_retry)
         if self._wanted in commands:
             self._wanted = None
         return commands
 
-    def due_ns(self, queue: DispatchQueue, concurrency: int, now_ns: int) -> int:
+    def due_ns(self, queue: DispatchQueue, concurrency: int, now_ns: int, *, apart: bool = True) -> int:
         """When :meth:`take` may have more, or 0 if that waits for a call to end or for a command to arrive."""
         if queue.has_ready:
             return now_ns  # The queue gave up after examining many items, and continues in the next turn of the loop.
-        times = (self._probe_at_ns(line, now_ns) for line in self._lines_with_room(queue, concurrency))
+        times = (self._probe_at_ns(line, now_ns) for line in self._lines(queue, concurrency, apart))
         return min((max(each, now_ns) for each in times), default=0)
 
-    def _line_of(self, command: CommandRecord) -> SideLine | None:
-        breaker = self._breakers.get(command.effect)
-        if breaker is None or not (breaker.is_open or command.error):
+    def _line_of(self, command: CommandRecord, apart: Container[CommandRecord] = ()) -> SideLine | None:
+        breaker, is_apart = self._breakers.get(command.effect), command in apart
+        is_open = breaker is not None and breaker.is_open
+        if not (is_apart or is_open or (breaker and command.error)):
             return None
         if command is self._wanted:
-            return SideLine(command.effect, -1, None)
-        has_had_its_try = breaker.is_open and command.error and not self._answered_since_failure(command)
+            return SideLine(command.effect, -1, None, is_apart)
+        has_had_its_try = is_open and command.error and not self._answered_since_failure(command)
         answered_ns = self._answered_ns.get(command.effect, 0) if has_had_its_try else None
-        return SideLine(command.effect, command.attempt if command.error else 0, answered_ns)
+        return SideLine(command.effect, command.attempt if command.error or is_apart else 0, answered_ns, is_apart)
 
-    def _next_line(self, queue: DispatchQueue, concurrency: int, now_ns: int) -> SideLine | None:
+    def _next_line(self, lines: list[SideLine], now_ns: int) -> SideLine | None:
         """The line of a probe that is due, or else the line that has waited longest among those that need none."""
-        times = {line: self._probe_at_ns(line, now_ns) for line in self._lines_with_room(queue, concurrency)}
+        times = {line: self._probe_at_ns(line, now_ns) for line in lines}
         if probes := [line for line, at_ns in times.items() if 0 < at_ns <= now_ns]:
-            return min(probes, key=lambda line: (self._breakers[line.effect].probed_ns, line.attempts))
-        return next((line for line, at_ns in times.items() if not at_ns), None)
+            return min(probes, key=self._probe_order)
+        free = [line for line, at_ns in times.items() if not at_ns]
+        if free and free[0].apart:
+            # A command that kills its leader must not be the first to run under every new one.
+            return min((line for line in free if line.apart), key=attrgetter("attempts"))
+        return free[0] if free else None
+
+    def _probe_order(self, line: SideLine) -> tuple[int, bool, int]:
+        breaker = self._breakers[line.effect]
+        return breaker.probed_ns, breaker.retry_is_next and line.attempts == 0, line.attempts
+
+    def _pause(self, breaker: _Breaker, now_ns: int, *, after_retry: bool) -> None:
+        breaker.probed_ns = self._probed_ns = now_ns
+        if after_retry:
+            breaker.retried_ns = now_ns
+
+    def _lines(self, queue: DispatchQueue, concurrency: int, apart: bool) -> list[SideLine]:
+        return [line for line in self._lines_with_room(queue, concurrency) if apart or not line.apart]
 
     def _lines_with_room(self, queue: DispatchQueue, concurrency: int) -> list[SideLine]:
         """Calls that are likely to fail leave a quarter of the calls free, and at least one if there are several."""
@@ -166,7 +201,8 @@ class Breakers:
         # The pause grows only while probes use up attempts that count: a command's first attempt is cheap.
         doublings = breaker.probes if line.attempts > 0 or breaker.costly else 0
         pause_ns = min(backoff(PROBE_MIN_NS, PROBE_MAX_NS, doublings), self.policy.of(line.effect).backoff_max_ns)
-        return max(breaker.held_until_ns, breaker.probed_ns + pause_ns, self._probed_ns + min(PROBE_MIN_NS, pause_ns))
+        last_ns = breaker.retried_ns if line.attempts > 0 else breaker.probed_ns
+        return max(breaker.held_until_ns, last_ns + pause_ns, self._probed_ns + min(PROBE_MIN_NS, pause_ns))
 
     def _answered_since_failure(self, command: CommandRecord) -> bool:
         failure = next(row for row in reversed(command.history) if row.state != CommandState.DISPATCHED)
@@ -223,12 +259,13 @@ class Breakers:
             breaker.asked = max(asked, breaker.asked, key=lambda each: each[0])
         is_held = now_ns < breaker.held_until_ns
         if not breaker.is_open and (is_held or FAILING_COMMANDS in (len(breaker.failing), len(self._failing))):
-            breaker.is_open, breaker.probes = True, 0
+            breaker.is_open, breaker.retry_is_next = True, False
+            breaker.probes, breaker.retries, breaker.retried_ns = 0, 0, now_ns
             breaker.down_from_ns = self._answered_ns.get(command.effect, -LATELY_NS) + LATELY_NS
         if is_held or breaker.costly:
             breaker.down_from_ns = 0
         if breaker.is_open:
-            breaker.probed_ns = self._probed_ns = now_ns
+            self._pause(breaker, now_ns, after_retry=bool(command.error))
 
     def blames(self, commands: Sequence[CommandRecord], *, outage: bool) -> bool:
         """Record a call that raised. Returns whether it had a single command, and that command is at fault.
@@ -255,7 +292,7 @@ class Breakers:
         """
         self._wanted = wanted
         for effect, breaker in self._breakers.items():
-            breaker.probes = 0
+            breaker.probes = breaker.retries = 0
             if end_holds and (wanted is None or wanted.effect == effect):
                 breaker.held_until_ns, breaker.asked = 0, (0, "")
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import heapq
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -25,6 +25,7 @@ from ...state.command_state import CommandState
 from ...state.record import TERMINAL, CommandRecord
 from ...status import BlockedLane, BlockedLanes
 from ..scans import drop_outdated
+from .interruptions import runs_apart
 
 _COMMITTED = CommandState.COMMITTED
 _RETRY_WAIT = CommandState.RETRY_WAIT
@@ -45,6 +46,8 @@ class SideLine(NamedTuple):
     """0 for commands that have not failed, and -1 for the command that an operator has retried."""
     failed_after_ns: int | None
     """The time of the effect's last answer, if its breaker is open and the commands have failed since then."""
+    apart: bool = False
+    """Whether the commands run apart (see ``interruptions``)."""
 
 
 class DispatchQueue:
@@ -67,6 +70,8 @@ class DispatchQueue:
         """
         self.side_lines: dict[SideLine, OrderedDict[CommandRecord | str, None]] = {}
         """The items that :meth:`take` has moved out of the main line. The line that was served last comes last."""
+        self.apart: set[CommandRecord] = set()
+        """The queued and running commands that run apart. A lane's command is added when it becomes the first."""
         self._taken: set[CommandRecord] = set()
         """The commands that :meth:`take` has returned and that have not been passed to :meth:`release` yet."""
         self._lanes: dict[str, deque[CommandRecord]] = {}
@@ -119,6 +124,8 @@ class DispatchQueue:
             self._enter_lane(name)
 
     def _enter(self, command: CommandRecord, item: CommandRecord | str) -> None:
+        if command.attempt and runs_apart(command):
+            self.apart.add(command)
         if command.next_try_ns or command.not_before_ns:
             self._waited += 1
             waiting = (due_of(command), command.lane_position, self._waited, item)
@@ -158,6 +165,8 @@ class DispatchQueue:
         """Check a command's lane again, after the command finished or became startable while it was not
         running here.
         """
+        if command.state in TERMINAL:
+            self.apart.discard(command)
         name = command.lane
         if not name:
             # The command's due time may have changed, and then its item in the heap is no longer valid.
@@ -317,6 +326,19 @@ class DispatchQueue:
         self.may_collect = 0 if backlog else limit
         return batch
 
+    def longest_due(self, lines: Iterable[SideLine]) -> SideLine:
+        """Move the item that has been due longest to the front of its line, and return that line."""
+        items = ((line, item) for line in lines for item in islice(self.side_lines[line], EXAMINED_MAX))
+        line, item = min(items, key=lambda each: self._due_since_ns(each[1]))
+        self.side_lines[line].move_to_end(item, last=False)
+        return line
+
+    def _due_since_ns(self, item: CommandRecord | str) -> int:
+        head = self._head(item)
+        if head is None or head in self._taken or not self._may_start(head):
+            return TIME_NS_MAX  # The item is outdated.
+        return head.next_try_ns or head.history[-1].time_ns
+
     def _head(self, item: CommandRecord | str) -> CommandRecord | None:
         waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
         return waiting[0] if waiting else None
@@ -356,6 +378,7 @@ class DispatchQueue:
         ``lanes_released`` means that all the batch's commands succeeded, and that their lanes were released already.
         """
         self._taken.difference_update(batch)
+        self.apart.difference_update(batch[:1])
         lanes: dict[str, list[CommandRecord]] = {}
         for command in () if lanes_released else batch:
             if command.state is _DEAD:

@@ -296,6 +296,32 @@ def test_lanes_whose_commands_die_one_by_one_do_not_take_every_probe():
     assert target.wait_of() <= 5
 
 
+@pytest.mark.parametrize("failure", [ERROR, busy(3)])
+@pytest.mark.parametrize("attempts", [1, 4])
+def test_due_retry_is_probed_while_new_commands_keep_failing(failure, attempts):
+    target = Target()
+    target.failing, target.failure = ("bad", "slow"), failure
+    slow = target.submit("slow")
+    while slow.attempt < attempts or not 0 < slow.next_try_ns - target.now < 60 * MS:
+        target.run(0.02)
+    target.failing = "bad"
+    for _ in range(20):
+        target.submit("bad", 6)
+        target.run(0.25)
+    assert slow in target.waits
+
+
+def test_retry_waits_for_two_probes_for_each_that_was_due_before_it():
+    target = Target()
+    target.submit("bad", 8)
+    for _ in range(8 * 2 * 9):
+        target.submit("bad", 2)
+        target.run(0.5)
+    assert min(each.attempt for each in target.commands[:8]) >= 2
+    assert min(target.gaps(100)) >= 0.5
+    assert sum(each.attempt - 1 for each in target.commands if each.attempt) <= 20, "the outage must spare attempts"
+
+
 # -- Retry-After ----------------------------------------------------------------------------------
 
 

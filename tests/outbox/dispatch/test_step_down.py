@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from fencepost.base.errors import ResourceUnavailable
+from fencepost.outbox.dispatch.coordinator import STEP_DOWN_DRAIN_NS
 from fencepost.outbox.dispatch.policy import STEP_DOWNS_MAX, ActivationPolicy
 from fencepost.outbox.requests import AnswerStatus, Wait
+from fencepost.outbox.resource import Guarantee
 
-from ...world import ResourceSpec, World
+from ...world import ONE, ResourceSpec, World
 from .activation_helpers import activation
 
 pytestmark = pytest.mark.slow
@@ -50,6 +52,81 @@ def test_resource_down_for_all_nodes_does_not_cause_endless_elections() -> None:
         world.specs[1].store.down = False
         world.done(leader, "b", resource="down")
         assert {name: each.step_downs for name, each in leader.effects.managed.items()} == {"up": 0, "down": 0}
+
+
+def mail_and_bank(**how):
+    return World(ResourceSpec("mail", guarantee=Guarantee.NAKED), ResourceSpec("bank", activation=SOON), **how)
+
+
+def start_a_mail(world):
+    leader = world.active_leader()
+    leader.resource.hold_after = True
+    world.submit(leader, "mail")
+    world.until(lambda: leader.resource.held)
+    leader.resource.hold_after = False
+    return leader
+
+
+def lose_the_bank(world, leader):
+    leader.resources["bank"].claims_fail = ResourceUnavailable("no route from here")
+    world.reply(leader, "resource.claim", name="bank")
+    world.advance(BOUND_S + 1)
+
+
+@pytest.mark.parametrize("cause", ["outage", "cluster.step_down", "member.remove"])
+def test_leader_that_steps_down_by_choice_finishes_its_calls_and_starts_no_more(cause):
+    with mail_and_bank() as world:
+        old = start_a_mail(world)
+        world.submit(old, "next")
+        if cause == "outage":
+            lose_the_bank(world, old)
+        else:
+            world.call(old, cause, node=old.name)
+            world.advance(1)
+        old.resource.release()
+        new = world.active_leader(other_than=old.name)
+        world.advance(1)
+        assert (new.record("mail").state, new.resource.batches) == ("succeeded", [["next"]])
+
+
+def test_call_that_hangs_delays_a_step_down_only_for_a_while():
+    with mail_and_bank() as world:
+        old = start_a_mail(world)
+        lose_the_bank(world, old)
+        world.advance(STEP_DOWN_DRAIN_NS / 1e9 - 2)
+        assert old.leads
+        world.active_leader(other_than=old.name)
+
+
+def test_leader_stays_if_the_resource_returns_during_the_drain():
+    with mail_and_bank() as world:
+        leader = start_a_mail(world)
+        lose_the_bank(world, leader)
+        leader.resources["bank"].claims_fail = None
+        world.done(leader, "payment", resource="bank")
+        leader.resource.release()
+        world.advance(2)
+        assert (leader.leads, leader.raft.current_term) == (True, 1)
+
+
+@pytest.mark.parametrize("cause", ["outage", "loop", "disk"])
+def test_sole_voter_does_not_step_down(cause):
+    with mail_and_bank(voters=ONE) as world:
+        node = start_a_mail(world)
+        if cause == "outage":
+            lose_the_bank(world, node)
+        elif cause == "loop":
+            node.process.loop.block(2_000_000_000)
+            world.until(lambda: world.logged("event loop stalled"))
+        else:
+            node.stall_log()
+            world.submit(node, "next")
+            world.advance(2)
+            assert "disk has stalled" in str(world.reply(node, "status"))
+            node.resume_log()
+        node.resource.release()
+        world.advance(3)
+        assert (node.record("mail").state, node.raft.current_term) == ("succeeded", 1)
 
 
 def test_unreachable_optional_resource_never_causes_a_step_down() -> None:

@@ -115,10 +115,20 @@ async def test_a_command_that_hangs_times_out_alone():
 @pytest.mark.parametrize("rejection", ["stale", "foreign"])
 @pytest.mark.parametrize("batch_limit", [1, 32])
 async def test_rejected_token_in_a_batch_keeps_the_other_outcomes_and_is_raised_next(rejection, batch_limit):
-    async with balanced(outbox_of(obey), batch_limit=batch_limit) as (resource, _):
+    async with balanced(outbox_of(obey, "fenced"), batch_limit=batch_limit, guarantee="fenced") as (resource, _):
         assert await statuses(resource, batch(1, rejection)) == "SUCCEEDED NOT_ATTEMPTED"
         with pytest.raises(ERRORS[rejection]):
             await execute(resource, 1)
+
+
+async def test_worker_of_a_keyed_resource_cannot_depose_the_leader():
+    def older_worker(call, request):
+        if call["action"] == "execute":
+            return JSONResponse({"call": request.headers[adapter.protocol.CALL_HEADER], "outcome": "stale_leader"})
+        return None
+
+    async with balanced(outbox_of(obey), older_worker) as (resource, _):
+        assert await statuses(resource, batch(1)) == "UNKNOWN"
 
 
 @pytest.mark.parametrize(("status", "outcome"), [(400, "not_attempted"), (200, "missing")])
