@@ -36,6 +36,8 @@ class CommandSummary(Struct, kw_only=True):
     not_before_ns: Int64 | None = None
     scheduled: bool = False
     """Whether the command is unfinished and its not-before time is still ahead."""
+    follows: str | None = None
+    """If the command is a follow-up, the id of the command whose outcome it reports."""
 
     @property
     def value(self) -> Any:
@@ -68,10 +70,7 @@ class FollowUpLink(Struct):
 
 
 class CommandDetail(CommandSummary, kw_only=True):
-    """A command with its payload, as text, and its history.
-
-    If the command is a follow-up, `follows` is the id of the command whose outcome it reports.
-    """
+    """A command with its payload, as text, and its history."""
 
     payload: str
     not_before_ns: Int64 | None
@@ -94,7 +93,6 @@ class CommandDetail(CommandSummary, kw_only=True):
     It is unset if the command waits for something other than time.
     """
     history: list[Transition]
-    follows: str | None = None
     follow_ups: list[FollowUpLink] = []
     read: Read | UnsetType = UNSET
 

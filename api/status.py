@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import UNSET, Struct, UnsetType, field
 
 from ..base.principal import READ, Principal
-from ..outbox.status import Health, ResourceStatus
+from ..outbox.status import Finding, Health, ResourceStatus
 from ..raft.reports import Clocks, Consistency
 from .cluster import Election
 from .method import Query, QueryReply, View, method
@@ -201,6 +201,8 @@ class Status(QueryReply, kw_only=True):
     resources: dict[str, ResourceStatus]
     sources: dict[str, SourceStatus] = field(default_factory=dict)
     undefined: dict[str, int]
+    findings: list[Finding] | None = None
+    """What is wrong, the most severe first. Only the leader's list is complete. Nodes before 0.5.0 send none."""
     readiness: dict[str, Check] = field(default_factory=dict)
     last_election: Election | None
     longest_loop_lag_ms: float

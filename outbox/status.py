@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 
 from msgspec import UNSET, Struct, UnsetType
@@ -19,7 +20,7 @@ class HealthState(StrEnum):
 
     OK = "ok"
     DEGRADED = "degraded"
-    """Some calls fail, or the target has asked for a pause."""
+    """Some calls fail, or some due work does not advance."""
     FAILING = "failing"
     """Nothing gets through."""
     PAUSED = "paused"
@@ -31,6 +32,45 @@ class Cause(Struct, frozen=True):
 
     message: str
     remedy: str
+
+
+class Severity(StrEnum):
+    """How much a finding matters. The first three are the :class:`HealthState` of the same name."""
+
+    FAILING = "failing"
+    DEGRADED = "degraded"
+    PAUSED = "paused"
+    ATTENTION = "attention"
+    """Something waits for a person. Only the strict check fails."""
+    NOTICE = "notice"
+    """No check fails."""
+
+
+class Finding(Struct, frozen=True):
+    """One reason why work may not get done.
+
+    `subject` is `resource`, `source` or `cluster`, and `name` says which. `cause` is a short word for programs, such as
+    `stalled` or `dead`. `command` is the id of the command that the finding is about, if there is one.
+    """
+
+    subject: str
+    name: str
+    severity: Severity
+    cause: str
+    message: str
+    remedy: str = ""
+    command: str = ""
+
+    @property
+    def state(self) -> HealthState:
+        """The health that the finding leaves its subject."""
+        return HealthState.__members__.get(self.severity.name, HealthState.OK)
+
+
+def deciding(findings: Iterable[Finding], subject: str, name: str) -> Finding | None:
+    """The finding that gives a subject its health, or None if that is ``ok``. The most severe must come first."""
+    own = (each for each in findings if each.name == name and each.subject == subject)
+    return next((each for each in own if each.state is not HealthState.OK), None)
 
 
 class Health(Struct, kw_only=True):

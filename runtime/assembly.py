@@ -72,6 +72,7 @@ from ..transport.peers.identities import PeerIdentities
 from ..transport.peers.link import LinkStatus
 from ..transport.peers.network import Sighting
 from ..transport.wire.handshake import LocalNode
+from .health import HealthMonitor
 from .history import HistoryKeeper
 from .machines import state_machines
 from .missing_machine import NoApplication, ProposalGuard
@@ -267,8 +268,19 @@ class WiredNode:
             ports.sources, directory.cluster_id, self.effects, self.service, loop, self.machine
         )
         loop.observe(self.sources)
+        self.health = HealthMonitor(
+            loop,
+            self.machine,
+            self.effects,
+            self.sources,
+            history=self.history.status,
+            cluster_id=directory.cluster_id,
+            stall_after_ns=settings.stall_after_ns,
+        )
+        loop.observe(self.health.progress)
+        loop.observe(self.health)
         self.command_counts = CommandCounts()
-        listeners = (self.service, self.effects, self.command_counts, log)
+        listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
 
@@ -357,6 +369,7 @@ class WiredNode:
             resources=effects.status,
             readiness=self.readiness,
             sources=lambda: self.sources.status(),
+            findings=lambda: self.health.findings(),
             now_ns=effects.shown_time_ns,
             lacks_effect=effects.lacks_effect,
             waiting_reason=effects.waiting_reason,

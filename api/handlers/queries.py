@@ -21,7 +21,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.record import TERMINAL, CommandRecord
 from ...outbox.state.revival import may_be_revived
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
-from ...outbox.status import ResourceStatus
+from ...outbox.status import Finding, ResourceStatus
 from ...raft.core.configuration import Configuration
 from ...raft.core.events import Role
 from ...raft.core.level import SUPPORTED_LEVEL
@@ -83,6 +83,7 @@ class NodeQueries:
     happened: Callable[[int], list[Any]]
     """Returns this node's local events that follow the given event number."""
     sources: Callable[[], dict[str, api.SourceStatus]]
+    findings: Callable[[], list[Finding]]
 
     def __post_init__(self) -> None:
         self._started_at = self.loop.now()
@@ -91,6 +92,7 @@ class NodeQueries:
     def status(self, request: api.GetStatus) -> api.Status:
         raft = self.loop.raft
         peers = self.links()
+        findings = self.findings()  # This comes first, because it updates the health of resources and sources.
         resources = self.resources()
         for node, progress in raft.progress.items():
             if peer := peers.get(node):
@@ -135,6 +137,7 @@ class NodeQueries:
             clock=self.loop.cluster_time.status(),
             resources=resources,
             sources=self.sources(),
+            findings=findings,
             readiness=self.readiness(resources),
             undefined={
                 name: len(waiting)
@@ -247,7 +250,6 @@ class NodeQueries:
                 Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note)
                 for row in command.history
             ],
-            follows=origin_of(command),
             follow_ups=[
                 FollowUpLink(each.operation_id, CommandState(row.state), each.resource, each.effect, each.state)
                 for row, each in follow_ups_of(self.machine, command)
@@ -277,6 +279,7 @@ class NodeQueries:
             error=command.error or None,
             not_before_ns=command.not_before_ns if 0 < command.not_before_ns < NEVER_NS else None,
             scheduled=self._is_scheduled(command),
+            follows=origin_of(command),
         )
 
     def _is_scheduled(self, command: CommandRecord) -> bool:
@@ -309,6 +312,7 @@ class NodeQueries:
             if request.scheduled in (None, self._is_scheduled(command)):
                 found.append(self._summary(command))
                 size += len(command.result) + len(command.error)
+                size += len(command.payload) // 16 if found[-1].follows else 0  # Parsing the payload took time.
         return CommandPage(found, next_after)
 
     @serves(GetEvents)

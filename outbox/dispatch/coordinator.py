@@ -38,6 +38,7 @@ from .limits import backlog_status
 from .modes import seen_mode
 from .proposing import NodeLoop
 from .replacements import Replacements
+from .resource_session import ResourceSession
 from .tenure import Tenure
 
 _LOG = get_logger("fencepost.effects")
@@ -248,6 +249,10 @@ class EffectsCoordinator:
     def token(self) -> FencingToken | None:
         """The token this node acts under, while it leads."""
         return self._tenure.authority.token if self._tenure is not None else None
+
+    def sessions(self) -> list[ResourceSession]:
+        """The session of each resource, while this node leads."""
+        return list(filter(None, map(self._tenure.session, self.managed))) if self._tenure else []
 
     def status(self) -> dict[str, ResourceStatus]:
         return {name: self._status(name, resource) for name, resource in self.resources.items()}

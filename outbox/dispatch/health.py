@@ -1,4 +1,4 @@
-"""The health of a resource or source, as the leader sees it. Health never affects whether the node is ready."""
+"""Counts the recent calls of a resource or source, and keeps the health that its findings give it."""
 
 from __future__ import annotations
 
@@ -9,24 +9,19 @@ from dataclasses import dataclass
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...base.values import suggested
+from ..health.facts import CallFacts
+from ..health.findings import REJECTIONS_IN_A_ROW
 from ..resource import AttemptOutcome, AttemptStatus
 from ..state.record import AT_REST, CommandRecord
-from ..status import Health, HealthState
+from ..status import Cause, Finding, Health, HealthState, deciding
 from .calls.batch import is_transient_failure
 
 _LOG = get_logger("fencepost.effects")
 
 WINDOW_S = 60
 """The error rate is measured over this many seconds. After this long without a call, the health counts as stale."""
-DEGRADED_SHARE = 0.05
-"""A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
 RECENT_S = 10
-"""``DEGRADED_SHARE`` is measured over only this many seconds, so that a recovery shows soon."""
-REJECTIONS_IN_A_ROW = 10
-"""This many rejections in a row suggest a fault in the target or its configuration.
-
-A single rejection, such as a declined card, is normal.
-"""
+"""The share of failures is measured over only this many seconds, so that a recovery shows soon."""
 TURNED_AWAY_FROM = 3
 """From this attempt on, it degrades a resource if it is not ready for a command, as when a table or handler is missing.
 
@@ -44,13 +39,15 @@ class _Second:
 
 
 class HealthTracker:
-    """Counts the outcomes of attempts, derives a health state from the counts, and logs each change of state."""
+    """Counts the outcomes of attempts, and logs each change of health."""
 
     def __init__(self, name: str, now_ns: int, subject: str = "resource") -> None:
         self._name, self._subject = name, subject
         self.state = HealthState.OK
         self._since_ns = self._checked_ns = now_ns
         self._seconds: deque[_Second] = deque(maxlen=WINDOW_S)
+        self._from_calls = True
+        """Whether the health rests on past calls, and so can become stale."""
         self._rejections = 0
         self._last_call_failed = False
         self._turned_away: dict[str, CommandRecord] = {}
@@ -89,7 +86,7 @@ class HealthTracker:
             self._rejections = 0
         return error
 
-    def turned_away(self) -> CommandRecord | None:
+    def _first_turned_away(self) -> CommandRecord | None:
         """An unfinished command for which the resource was not ready at its last attempt."""
         self._turned_away = {name: each for name, each in self._turned_away.items() if each.state not in AT_REST}
         return next(iter(self._turned_away.values()), None)
@@ -104,40 +101,25 @@ class HealthTracker:
     def note_error(self, error: str, remedy: str, now_ns: int) -> None:
         self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
 
-    def update(
-        self,
-        now_ns: int,
-        *,
-        paused: bool,
-        failing: bool,
-        retrying: bool,
-        hindrance: tuple[str, str] | None,
-        waiting: bool,
-    ) -> None:
-        """Recompute the health state.
-
-        ``failing`` means that no call succeeds. ``retrying`` means that the target's failures are delaying commands.
-        ``hindrance`` is any other cause of delay, and its remedy. ``waiting`` means that a due command is unfinished.
-        """
+    def facts(self, now_ns: int) -> CallFacts:
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
-        attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
-        share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2
-        rejecting = self._rejections >= REJECTIONS_IN_A_ROW and not self._is_stale(now_ns)
-        has_errors = retrying or transient > share * attempts or (self._last_call_failed and waiting)
-        # While calls fail, their errors say more. Otherwise an unrelated error must not be shown as the cause.
-        if hindrance and not (failing or rejecting or has_errors) and hindrance[0] != self.last_error:
-            self.note_error(*hindrance, now_ns)
-        if paused:
-            state = HealthState.PAUSED
-        elif failing or rejecting:
-            state = HealthState.FAILING
-        elif hindrance or has_errors:
-            state = HealthState.DEGRADED
-        else:
-            state = HealthState.OK
-        self.enter(state, now_ns)
+        return CallFacts(
+            last_error=Cause(self.last_error, self._remedy),
+            attempts=sum(each.attempts for each in recent),
+            transient_failures=sum(each.transient for each in recent),
+            rejections_in_a_row=0 if self._is_stale(now_ns) else self._rejections,
+            last_call_failed=self._last_call_failed,
+            was_ok=self.state is HealthState.OK,
+            turned_away=self._first_turned_away(),
+        )
 
-    def enter(self, state: HealthState, now_ns: int) -> None:
+    def show(self, findings: Sequence[Finding], now_ns: int) -> None:
+        """Take the state and its reason from the node's findings."""
+        finding = deciding(findings, self._subject, self._name)
+        state = finding.state if finding else HealthState.OK
+        if finding and state is not HealthState.PAUSED and finding.message != self.last_error:
+            self.last_error, self._remedy, self._error_ns = finding.message, finding.remedy, now_ns
+        self._from_calls = finding is None or finding.cause == "errors"
         if state is not self.state:
             before, self.state, self._since_ns = self.state, state, now_ns
             fields = {self._subject: self._name, "health": state.value, "before": before.value}
@@ -158,7 +140,7 @@ class HealthTracker:
             state=self.state,
             since_ns=self._since_ns,
             checked_ns=self._checked_ns,
-            stale=self._is_stale(now_ns) and self.state is not HealthState.PAUSED,
+            stale=self._is_stale(now_ns) and self._from_calls,
             last_error=self.last_error,
             last_error_ns=self._error_ns,
             remedy=self._remedy,

@@ -11,8 +11,8 @@ from typing import Any
 from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
-from ...base.values import suggested
 from ..capabilities import Capabilities
+from ..health.facts import DispatchFacts
 from ..resource import Fence
 from ..state.codec import Activation
 from ..state.command_state import CommandState
@@ -26,7 +26,7 @@ from .choosing.breaker import LATELY_NS
 from .choosing.queue import due_of
 from .context import EffectsContext
 from .dispatcher import Dispatcher
-from .explanations import in_words, oldest_due, unread_reason
+from .explanations import in_words, oldest_due
 from .in_doubt import InDoubtResolver
 from .limits import BacklogWatch
 from .policy import STEP_DOWNS_MAX, OnDead
@@ -39,9 +39,7 @@ _LOG = get_logger("fencepost.effects")
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0
 ASSESS_NS = 500_000_000
-"""How often the resource's health is recomputed. This also limits how often a change of health is logged."""
-BLOCKED_S = 10.0
-"""A blocked effects loop stops all calls, and their timeouts too. After this time it degrades their resources."""
+"""How often the leader looks at health and backlogs."""
 
 
 class ResourceSession:
@@ -98,7 +96,7 @@ class ResourceSession:
         """The session was created by a reload, and has neither become active nor failed yet."""
         self._backlog_watch = BacklogWatch(name, context.machine, managed.definition.dispatch.limits)
         self._was_paused = False
-        self._assess_at_ns = 0
+        self._check_at_ns = 0
 
     def enter(self, state: ActivationState) -> None:
         self.state = state
@@ -136,7 +134,7 @@ class ResourceSession:
         self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
         if not draining:
             self.dispatcher.resume()
-        self._managed.step_downs = self._assess_at_ns = 0
+        self._managed.step_downs = 0
         self._cancel_timers()
         backlog = self._context.machine.backlogs.get(self.name)
         self.resolver.consider(backlog.in_state(CommandState.IN_DOUBT) if backlog else ())
@@ -144,7 +142,7 @@ class ResourceSession:
         return True
 
     def block(self, reason: str, remedy: str) -> None:
-        self.blocked, self.last_error, self._assess_at_ns = True, f"{reason}; run:  {remedy}", 0
+        self.blocked, self.last_error = True, f"{reason}; run:  {remedy}"
         self.dispatcher.health.note_error(reason, remedy, self._context.node_loop.cluster_time_ns())
         self._reloaded = False
         self.enter(ActivationState.FENCING)
@@ -196,56 +194,35 @@ class ResourceSession:
     def pump(self, now_ns: int) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
         if self._was_paused != self.dispatcher.paused:
-            self._was_paused, self._assess_at_ns = self.dispatcher.paused, 0
+            self._was_paused = self.dispatcher.paused
             if not self._was_paused:
                 self.dispatcher.breakers.probe_soon()
                 self.resolver.consider(())
-        if now_ns >= self._assess_at_ns:
-            self._assess(now_ns)
+        if now_ns >= self._check_at_ns:
+            self._check_at_ns = now_ns + ASSESS_NS
+            self._backlog_watch.check()
         if self._managed.outgoing and self.state is ActivationState.ACTIVE:
             self.enter(ActivationState.DRAINING)
         return self.dispatcher.pump()
 
-    def _assess(self, now_ns: int) -> None:
-        self._assess_at_ns = now_ns + ASSESS_NS
-        self._backlog_watch.check()
-        breakers, machine = self.dispatcher.breakers, self._context.machine
-        pending = machine.pending.get(self.name)
-        due = len(pending) - machine.backlogs[self.name].not_yet_due(now_ns)[0] if pending else 0
-        unreachable = bool(self.last_error) and not self._is_active()
-        self.dispatcher.health.update(
-            now_ns,
-            paused=self.dispatcher.paused,
-            failing=unreachable or (due > 0 and breakers.is_down(now_ns)),
-            retrying=breakers.holds_back(self.dispatcher.queue),
-            hindrance=self._hindrance(due, now_ns),
-            waiting=due > 0,
+    def facts(self, now_ns: int) -> DispatchFacts:
+        context, queue, breakers = self._context, self.dispatcher.queue, self.dispatcher.breakers
+        pending = context.machine.pending.get(self.name)
+        return DispatchFacts(
+            calls=self.dispatcher.health.facts(now_ns),
+            due=len(pending) - context.machine.backlogs[self.name].not_yet_due(now_ns)[0] if pending else 0,
+            in_flight=self.dispatcher.in_flight,
+            activation=self.state.value,
+            inactive_ns=0 if self._inactive_since is None else context.clock.monotonic_ns() - self._inactive_since,
+            unreachable=bool(self.last_error) and not self._is_active(),
+            target_down=breakers.is_down(now_ns),
+            breaker_holds=breakers.holds_back(queue),
+            loop_blocked_s=context.runtime.blocked_s() if self.dispatcher.in_flight else 0,
+            overdue_call=self.resource._overdue_call() if isinstance(self.resource, Capabilities) else "",
+            unread_source=context.late_source if queue.uncleared_ns else "",
+            undefined_effect=queue.undefined_effect(now_ns),
+            obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
         )
-
-    def _hindrance(self, due: int, now_ns: int) -> tuple[str, str] | None:
-        """What holds back due commands although calls may be succeeding, and its remedy."""
-        queue = self.dispatcher.queue
-        inactive_ns = 0 if self._inactive_since is None else self._context.clock.monotonic_ns() - self._inactive_since
-        if self.dispatcher.in_flight and self._context.runtime.blocked_s() > BLOCKED_S:
-            return "the handlers' event loop is blocked", "find the async function that blocks, and make it a plain one"
-        if inactive_ns > LATELY_NS and due > self.dispatcher.in_flight:
-            step = "it waits for a running call, a hook or a claim; see:  fencepost command list --state dispatched"
-            return f"commands wait while the resource is {self.state.value}", step
-        if isinstance(self.resource, Capabilities) and (overdue := self.resource._overdue_call()):
-            error = f"{overdue!r} still runs after its timeout: a handler blocks its loop, or ignores cancellation"
-            return error, "make blocking handlers plain functions, let CancelledError pass, and restart the process"
-        if due and queue.uncleared_ns and self._context.late_source:
-            return unread_reason(self._context.late_source), "find out why:  fencepost status"
-        if effect := queue.undefined_effect(now_ns):
-            error = f"commands wait for the effect {effect!r}, which the leader does not define"
-            return error, "define the effect and reload, or cancel the commands"
-        if command := queue.obstacle(now_ns - LATELY_NS, now_ns):
-            error = f"lane {command.lane!r} waits for {command.operation_id!r} ({command.state}): {command.error}"
-        elif command := self.dispatcher.health.turned_away():
-            error = f"{command.operation_id!r} waits: {command.error}"
-        else:
-            return None
-        return error.removesuffix(": "), suggested("command show", command.operation_id)
 
     def health(self, now_ns: int) -> Health:
         health = self.dispatcher.health.reading(now_ns)
@@ -366,7 +343,6 @@ class ResourceSession:
         self.last_error, self._reloaded = text_of(error), False
         remedy = getattr(error, "next_step", "") or "check the resource and its settings"
         self.dispatcher.health.note_error(self.last_error, remedy, self._context.node_loop.cluster_time_ns())
-        self._assess_at_ns = 0
         if isinstance(error, WrongCluster) and error.next_step:
             self.last_error += f"; {error.next_step}"
         if isinstance(error, StaleLeader):

@@ -1,4 +1,4 @@
-"""Logs one line per finished command.
+"""Logs one line per command that finishes or goes in doubt.
 
 The node that leads when the outcome is applied writes it, so around a failover a line may be missing or repeated.
 """
@@ -10,11 +10,14 @@ from enum import StrEnum
 from typing import Any
 
 from ...base.logs import get_logger
+from ...raft.core.events import Role
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from .. import failures
 from ..state.changes import Changes
 from ..state.command_state import CommandState
-from ..state.record import TERMINAL, CommandRecord
+from ..state.follow_ups import origin_of
+from ..state.record import CommandRecord
 
 LINES_A_TURN = 64
 """The most lines that are written in one turn of the loop."""
@@ -49,12 +52,14 @@ class CommandLog(LoopObserver):
         self._waiting: deque[dict[str, Any]] = deque()
         self._allowed = float(LINES_AT_ONCE)
         self._allowed_at = loop.now()
+        self._replayed_to = loop.raft.commit_index
+        """A restart applies the entries up to this index again. Their endings are no news."""
         self._left_out = 0
         self._reported_at = loop.now() - REPORT_INTERVAL_NS
 
     def commands_changed(self, changes: Changes) -> None:
         lines = self._lines
-        if lines is Lines.NONE or not self._loop.holds_lease():
+        if lines is Lines.NONE or self._loop.raft.role is not Role.LEADER:
             return
         now = self._loop.now()
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
@@ -62,7 +67,7 @@ class CommandLog(LoopObserver):
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
         for command in changes.settled:
             success = command.state is succeeded
-            if unwanted if success else command.state not in TERMINAL:
+            if (success and unwanted) or command.rows[-1].index <= self._replayed_to:
                 continue
             if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
                 self._left_out += 1
@@ -75,7 +80,10 @@ class CommandLog(LoopObserver):
 
     def _keep(self, command: CommandRecord) -> None:
         """Format the line now, because the command may be redriven before it is written."""
-        self._waiting.append(line_of(command))
+        line, traceback = line_of(command), failures.take(command.operation_id)
+        if traceback and _needs_a_person(line):
+            line["exception"] = traceback
+        self._waiting.append(line)
         if len(self._waiting) == 1:
             # Write the lines later, so that this turn's replies are sent first.
             self._loop.soon(self._write)
@@ -102,6 +110,7 @@ def line_of(command: CommandRecord) -> dict[str, Any]:
     spent = seconds_by_state(command)
     return {
         "id": command.operation_id,
+        **({"follows": origin} if (origin := origin_of(command)) else {}),
         "resource": command.resource,
         "effect": command.effect,
         "lane": command.lane,
@@ -112,7 +121,7 @@ def line_of(command: CommandRecord) -> dict[str, Any]:
         "token": "" if command.token is None else str(command.token),
         "error": command.error,
         **{f"{state.value.replace('-', '_')}_s": round(seconds, 6) for state, seconds in spent.items()},
-        "total_s": round(max(command.finished_ns - command.submitted_ns, 0) / 1e9, 6),
+        "total_s": round(max(command.rows[-1].time_ns - command.submitted_ns, 0) / 1e9, 6),
     }
 
 
@@ -130,8 +139,18 @@ def seconds_by_state(command: CommandRecord) -> dict[CommandState, float]:
     return spent
 
 
+def _needs_a_person(line: dict[str, Any]) -> bool:
+    """A failure is an answer, which a follow-up can report. Nothing reports the failure of the follow-up itself."""
+    state = line["state"]
+    return state in (CommandState.DEAD, CommandState.IN_DOUBT) or (state == CommandState.FAILED and "follows" in line)
+
+
 def _write(line: dict[str, Any]) -> None:
     if line["state"] == CommandState.SUCCEEDED.value:
         _LOG.info("command finished", **line)
+    elif line["state"] == CommandState.IN_DOUBT.value:
+        _LOG.error("command_in_doubt", **line)
+    elif _needs_a_person(line):
+        _LOG.error("command finished", **line)
     else:
         _LOG.warning("command finished", **line)

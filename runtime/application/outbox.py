@@ -9,6 +9,7 @@ from typing import Any, TypeVar, overload
 from uuid import UUID
 
 from ...api.commands import CommandDecision
+from ...api.findings import findings_of
 from ...base.errors import ConfigurationError, FencepostError
 from ...base.metadata import check_metadata
 from ...base.times import Duration, moment_ns
@@ -16,7 +17,7 @@ from ...base.tracing import current_trace
 from ...outbox.handlers import EffectContext
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ...outbox.state.on_end import OnEnd
-from ...outbox.status import Health, Paused
+from ...outbox.status import Finding, Health, HealthState, Paused, Severity
 from ...resources.python.call import check_callable
 from ...transport.client.command import id_text
 from ..embedding.loops import OwnerLoop, on_owner_loop
@@ -258,9 +259,27 @@ class Outbox(OutboxResources):
 
     @on_owner_loop
     async def health(self, *, timeout_s: Duration | None = None) -> dict[str, Health]:
-        """The health of each resource, as the leader sees it. Raises :class:`NoLeader`."""
+        """The health of each resource, as the leader sees it. Raises :class:`NoLeader`.
+
+        Whatever else is not ``ok`` is included: an undefined resource by its name, a source as ``"source NAME"``, and
+        the cluster as ``"cluster ID"``.
+        """
+        status, now_ns = await self._running.client.status(timeout_s=timeout_s), self._running.clock.time_ns()
+        health = {name: each.health for name, each in status.resources.items() if each.health}
+        for each in findings_of(status):
+            key = each.name if each.subject == "resource" else f"{each.subject} {each.name}"
+            if each.state is not HealthState.OK and key not in health:
+                source = status.sources.get(each.name) if each.subject == "source" else None
+                health[key] = (source.health if source else None) or Health(
+                    state=each.state, since_ns=now_ns, checked_ns=now_ns, last_error=each.message, remedy=each.remedy
+                )
+        return health
+
+    @on_owner_loop
+    async def findings(self, *, timeout_s: Duration | None = None) -> list[Finding]:
+        """The findings for which ``fencepost check health --strict`` fails. Raises :class:`NoLeader`."""
         status = await self._running.client.status(timeout_s=timeout_s)
-        return {name: each.health for name, each in status.resources.items() if each.health}
+        return [each for each in findings_of(status) if each.severity is not Severity.NOTICE]
 
     @property
     def _running(self) -> Submissions:

@@ -10,9 +10,11 @@ from itertools import count
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
 from ...api.cluster import Events, GetEvents, TransferLeader
+from ...api.findings import findings_of
 from ...api.method import to_wire
 from ...api.reload import Reloaded, ReloadNode
 from ...api.status import GetStatus
@@ -72,7 +74,9 @@ async def get_cluster(call: ApiRequest) -> Any:
     own, others = await call.session.read_all(GetStatus())
     principal = call.session.principal
     nodes: list[Any] = [
-        {"node_id": name, "error": body.message} if isinstance(body, FencepostError) else body
+        {"node_id": name, "error": body.message}
+        if isinstance(body, FencepostError)
+        else replace(body, findings=findings_of(body))
         for name, body in sorted({**others, own.node_id: own}.items())
     ]
     caller = Caller(principal.name or principal.kind, list(principal.roles))

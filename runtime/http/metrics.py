@@ -58,10 +58,21 @@ class _Scrape:
 def scrape(node: WiredNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
-    for section in (_node, _peers, _disk, _elections, _scopes, _commands, _resources, _sources, _effects):
+    # The findings come first, because they update the health of resources and sources.
+    for section in (_findings, _node, _peers, _disk, _elections, _scopes, _commands, _resources, _sources, _effects):
         section(out, node)
     registry.register(out)
     return generate_latest(registry), CONTENT_TYPE_LATEST
+
+
+def _findings(out: _Scrape, node: WiredNode) -> None:
+    counts: Counter[tuple[str, str, str, str]] = Counter()
+    for each in node.health.findings() if node.effects.token else ():
+        name = ELSEWHERE if each.subject == "resource" and not node.effects.has_resource(each.name) else each.name
+        counts[each.subject, name, each.cause, each.severity.value] += 1
+    family = out.gauge("findings", "On the leader: the findings of the health check.")
+    for (subject, name, cause, severity), count in counts.items():
+        family.add(count, subject=subject, name=name, cause=cause, severity=severity)
 
 
 def _node(out: _Scrape, node: WiredNode) -> None:

@@ -13,7 +13,6 @@ from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...outbox.dispatch.calls.runtime import ThreadRuntime
 from ...outbox.dispatch.coordinator import EffectsCoordinator
-from ...outbox.dispatch.resource_session import ASSESS_NS
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import TIME_NS_MAX
@@ -64,7 +63,6 @@ class SourceCoordinator(LoopObserver):
         self._replacements_seen = -1
         self._known_effects: set[str] = set()
         self._running: dict[str, tuple[Relay, SourceHealth]] = {}
-        self._assess_at_ns = 0
         self._relayed_before: Counter[str] = Counter()
         self.redefine(sources)
 
@@ -107,10 +105,6 @@ class SourceCoordinator(LoopObserver):
             if name not in self._running:
                 self._start(name, tenure)
         self._clear_scheduled(tenure, now)
-        if now >= self._assess_at_ns:
-            self._assess_at_ns = now + ASSESS_NS
-            for _, health in self._running.values():
-                health.assess(self._effects.now_ns())
 
     def _clear_scheduled(self, tenure: Tenure, now: int) -> None:
         """Let the scheduled commands start that were due when every source was last read, and ask for a read if others
@@ -163,6 +157,9 @@ class SourceCoordinator(LoopObserver):
         if name not in self._running:
             raise Busy(f"source {name!r} is not being relayed: nothing was done", next_step="retry")
         return self._running[name][0]
+
+    def health(self) -> dict[str, SourceHealth]:
+        return {name: health for name, (_, health) in self._running.items()}
 
     def status(self) -> dict[str, SourceStatus]:
         return {name: self._status(name, source) for name, source in self.sources.items()}

@@ -1,56 +1,77 @@
-"""The health of a source, derived on the node's loop from its relay's progress."""
+"""Reads the facts about a source's health from its relay's progress, on the node's loop."""
 
 from __future__ import annotations
 
-from ...base.errors import NotFound
+from ...base.units import SECOND
 from ...outbox.dispatch.health import HealthTracker
-from ...outbox.status import Health, HealthState
+from ...outbox.health.facts import SourceFacts
+from ...outbox.status import Cause, Health
 from .relay import Progress
 from .table import Survey
 
-REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
-UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
-HOLDING_REMEDY = "find out why they do not finish:  fencepost command list --state committed"
+FIRST_ROW_NS = 5 * SECOND
+"""A relay that drains a backlog gets past the table's first row within this time."""
 
 
 class SourceHealth:
-    """A source is failing while its table cannot be read, and degraded while it holds back due or refused rows."""
-
     def __init__(self, name: str, progress: Progress, now_ns: int) -> None:
-        self._tracker = HealthTracker(name, now_ns, subject="source")
+        self.tracker = HealthTracker(name, now_ns, subject="source")
         self._progress = progress
         self._counts = (0, 0, 0)
+        self._survey: Survey | None = None
+        self._read_ns = self._surveyed_ns = self._first_row_ns = now_ns
+        """When the table was last read, when it was last counted, and when its first ready row last changed."""
 
-    def assess(self, now_ns: int) -> None:
-        progress, tracker, before = self._progress, self._tracker, self._counts
+    def facts(self, now_ns: int) -> SourceFacts:
+        progress, survey = self._progress, self._progress.survey
+        self._observe(survey, now_ns)
+        # The application may have deleted the rows that were held back.
+        holding = progress.holding if survey is None or _has_due_rows(survey) else ""
+        facts = SourceFacts(
+            counted=survey is not None and progress.state != "waiting",
+            failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
+            holding=holding,
+            # Rows that are held back wait for a resource, whose own progress is measured.
+            waiting_since_ns=None if holding else self._waiting_since_ns(survey),
+            unread_tables=progress.unread_tables,
+        )
+        if survey and survey.refused_rows:
+            row_id, *_, error = survey.refused_rows[0]
+            facts.refused = survey.refused
+            facts.first_refused = row_id, str(error).encode("utf-8", "backslashreplace").decode()
+        return facts
+
+    def _observe(self, survey: Survey | None, now_ns: int) -> None:
+        progress, before = self._progress, self._counts
         self._counts = (progress.reads, progress.relayed, progress.errors)
         reads, relayed, errors = (new - old for new, old in zip(self._counts, before, strict=True))
         if reads or errors:
-            tracker.count(relayed + errors, errors, now_ns)
-        survey, state = progress.survey, HealthState.OK
-        if progress.state == "unavailable":
-            state = HealthState.FAILING
-            if errors:
-                tracker.note_error(*progress.failure, now_ns)
-        elif trouble := _trouble(survey, progress.holding):
-            state = HealthState.DEGRADED
-            if trouble[0] != tracker.last_error:
-                tracker.note_error(*trouble, now_ns)
-        tracker.enter(state, now_ns)
+            self.tracker.count(relayed + errors, errors, now_ns)
+        if errors and progress.state == "unavailable":
+            self.tracker.note_error(*progress.failure, now_ns)
+        if reads:
+            self._read_ns = now_ns
+        if survey is not None and survey is not self._survey:
+            if self._survey is None or survey.first_ready != self._survey.first_ready:
+                self._first_row_ns = now_ns
+            self._survey, self._surveyed_ns = survey, now_ns
+
+    def _waiting_since_ns(self, survey: Survey | None) -> int:
+        """The age of a row comes from the table, so that it outlasts a restart."""
+        if survey is None or survey.first_ready is None or not _has_due_rows(survey):
+            return max(self._read_ns, self._surveyed_ns)
+        if survey.scheduled and self._progress.reads:
+            return self._read_ns  # The due rows may be behind scheduled ones of their lanes.
+        if self._progress.relayed and self._surveyed_ns < self._first_row_ns + FIRST_ROW_NS:
+            return self._first_row_ns
+        return self._surveyed_ns - int(survey.oldest_s * SECOND)
 
     def reading(self, now_ns: int) -> Health:
-        self.assess(now_ns)
-        health, survey = self._tracker.reading(now_ns), self._progress.survey
+        health, survey = self.tracker.reading(now_ns), self._progress.survey
         if survey and survey.backlog > survey.scheduled:
             health.oldest_ns = max(now_ns - int(max(survey.oldest_s, 0) * 1e9), 1)
         return health
 
 
-def _trouble(survey: Survey | None, holding: str) -> tuple[str, str] | None:
-    # The application may have deleted the rows that were held back.
-    if holding and (not survey or survey.backlog > survey.scheduled + survey.refused):
-        return f"due rows wait in the table, because {holding}", HOLDING_REMEDY
-    for row_id, *_, error in survey.refused_rows if survey else ():
-        remedy = UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else REFUSED_REMEDY
-        return f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode(), remedy
-    return None
+def _has_due_rows(survey: Survey) -> bool:
+    return survey.backlog > survey.scheduled + survey.refused

@@ -13,9 +13,9 @@ from ...api.sources import FindRows, WaitingRow, WaitingRows
 from ...base.errors import Busy, FenceError, ResourceUnavailable
 from ...base.replies import Reply
 from ...outbox.dispatch.calls.batch import text_of
+from ...outbox.health.findings import REFUSED_REMEDY
 from ...outbox.state.codec import Command, check_command
 from .coordinator import Source, SourceCoordinator, refused_row
-from .health import REFUSED_REMEDY
 
 LOOKUPS_MAX = 2
 """The most concurrent lookups. Each lookup opens a connection to the application's database and scans the table."""

@@ -25,6 +25,7 @@ from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
 from .postgres_connection import SourceConnection
 from .postgres_schema import IDLE_LOCK, MIGRATION, SCHEMA, check_tables, create_tables
+from .postgres_unread import unread_tables
 from .table import (
     ADDED_COLUMNS,
     BATCH_BYTES,
@@ -293,6 +294,9 @@ class PostgresTable:
         listing = read_refused(await self._connection.text_format())
         shown = await self._connection.decode(await self._connection.fetch(listing)) if counts[2] else []
         return Survey._make((*counts, shown))
+
+    async def unread_tables(self, owner: Owner) -> Sequence[str]:
+        return await unread_tables(self._connection, owner)
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         if not await self._connection.storable([operation_id]):

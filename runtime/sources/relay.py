@@ -27,6 +27,7 @@ _LOG = get_logger("fencepost.sources")
 
 RETRY_S = 0.5
 SURVEY_S = 1.0
+UNREAD_SEARCH_S = 5.0
 RESUME_S = 0.1
 UNDELETED_MAX = 100_000
 _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
@@ -45,6 +46,7 @@ class Progress:
     errors: int = 0
     """The number of refused rows plus the number of failed reads."""
     survey: Survey | None = None
+    unread_tables: Sequence[str] = ()
     holding: str = ""
     """Why due rows are left in the table, if any are."""
 
@@ -267,11 +269,16 @@ class Relay:
     async def _survey(self) -> None:
         """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
         time = asyncio.get_running_loop().time
+        search_at = time() + SURVEY_S  # The other sources of this leader claim their tables meanwhile.
         while True:
             started, before, survey = time(), self.progress.survey, None
             with suppress(Exception):  # The relay's main loop reports outages. This task only has to survive them.
                 survey = await self._survey_table.survey(self._skipped, self._submitter.now_ns())
             self.progress.survey = survey
+            if survey and time() >= search_at:
+                search_at = time() + UNREAD_SEARCH_S
+                with suppress(Exception):  # A fault of somebody else's table says nothing about this source.
+                    self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True
             await asyncio.sleep(max(SURVEY_S, 10 * (time() - started) if survey else 0))

@@ -268,6 +268,9 @@ class SqliteTable:
 
         return await self._transact(work, write=False)
 
+    async def unread_tables(self, owner: Owner) -> Sequence[str]:
+        return ()  # A file has only one schema.
+
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         query = read_by_operation_id("{}")
         return await self._transact(lambda each: each.execute(query, {"1": operation_id}).fetchall(), write=False)

@@ -236,6 +236,9 @@ class Table(Protocol):
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         """Scan the whole table to count its rows. Works without calling :meth:`claim` first."""
 
+    async def unread_tables(self, owner: Owner) -> Sequence[str]:
+        """The names of the database's other outbox tables that have rows, and that no node reads."""
+
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         """The first row with this operation id, then the first refused row ahead of it in its lane, if they exist.
 

@@ -10,7 +10,7 @@ from .api.commands import (
     FollowUpLink as FollowUpLink,
     Transition as Transition,
 )
-from .outbox.status import Health as Health, HealthState as HealthState
+from .outbox.status import Finding as Finding, Health as Health, HealthState as HealthState, Severity as Severity
 from .api.members import Member as Member, Membership as Membership
 from .outbox.status import Paused as Paused
 from .api.status import Status as Status

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Any
 
@@ -9,9 +10,10 @@ import click
 
 from ....api.members import Member
 from ....api.resources import GetFences
-from ....api.status import GetStatus
+from ....api.status import GetStatus, Status
 from ....base.errors import CheckFailed, FencepostError, NotFound
 from ....outbox.status import HealthState
+from ....transport.client.api import Client
 from ...app import Session, subcommand
 from ...output import token_text
 from ..cluster.member import SILENT_S, is_responsive, members_of
@@ -20,6 +22,8 @@ from . import health_notes
 from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses, without_guesses
 
 LAG_ENTRIES_MAX = 10_000
+STARTING_S = 3.0
+_POLL_S = 0.1
 
 _COLUMNS = ("what=name", "ok", "found")
 
@@ -30,10 +34,12 @@ def _row(name: str, ok: bool, found: str, **more: Any) -> Row:
     return {"name": name, "ok": ok, "found": found, **more}
 
 
-def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str, *footer: str) -> None:
+def _show(
+    session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str, *footer: str, **more: Any
+) -> None:
     """Print the results of the checks. If any check failed, raise CheckFailed with the names of the failed checks."""
     bad = [row["name"] for row in rows if not row["ok"]]
-    body = {"check": check, "ok": not bad, "items": list(rows)}
+    body = {"check": check, "ok": not bad, "items": list(rows), **more}
     session.render.show("Check", body, _COLUMNS, rows="items", footer=footer)
     if bad:
         raise CheckFailed(f"{failed}: {', '.join(bad)}", next_step=next_step)
@@ -78,30 +84,40 @@ def ready(session: Session) -> None:
 
 
 @subcommand(
-    examples=("fencepost check health", "fencepost check health ledger --allow degraded --allow paused"),
-    short_help="Whether resources and sources are healthy.",
-    help="Check the health of the named resources and sources, or of all. Exit code 8 if one is not ok, 4 if there "
-    "is no leader. A stale reading counts as its last state. Commands that are in doubt or dead are shown, but fail "
-    "the check only if they hold up others. A resource that has commands but no definition counts as degraded.",
+    examples=("fencepost check health --strict", "fencepost check health ledger --allow degraded --allow paused"),
+    short_help="Whether work gets done.",
+    help="Check the health of the named resources and sources, or of everything. Exit code 8 if one is not ok, 4 if "
+    "there is no leader. Due work that has not advanced for outbox.stall_after counts as degraded, and so does a "
+    "resource or source that has lost its definition. Without --strict, commands that are in doubt or dead are shown, "
+    "but fail the check only if they hold up others.",
 )
 @click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
-def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None:
-    status = session.ask(GetStatus())
-    readings, passing = health_notes.of_all(status), (HealthState.OK, *allow)
+@click.option("--strict", is_flag=True, help="Also fail while anything waits for a person, such as a dead letter.")
+def health(session: Session, names: Sequence[str], allow: Sequence[str], strict: bool) -> None:
+    readings = [each for each in health_notes.of_all(session.run(_assessed_status)) if not names or each.name in names]
     if unknown := sorted(set(names) - {each.name for each in readings}):
         raise NotFound(f"the leader has no resource or source {unknown[0]!r}", next_step="fencepost status")
-    rows = [
-        _row(f"{each.subject} {each.name}", each.state in passing, each.summary(session.render), health=each.health)
-        for each in readings
-        if not names or each.name in names
-    ]
-    if not names:
-        rows += [
-            _row(f"resource {name}", HealthState.DEGRADED in passing, f"not defined, and {count} waiting", health=None)
-            for name, count in status.undefined.items()
-        ]
-    _show(session, "health", rows, "not healthy", "fencepost status", *health_notes.decision_lines(status))
+    rows = []
+    for each in readings:
+        waiting = each.open_decisions if strict else []
+        ok = each.state in (HealthState.OK, *allow) and not waiting
+        found = waiting if waiting and not each.cause else [each.summary(session.render), *waiting]
+        rows.append(_row(f"{each.subject} {each.name}", ok, "; ".join(found), health=each.health))
+    footer = health_notes.finding_lines(readings, remedies=True)
+    findings = [finding for each in readings for finding in each.findings]
+    _show(session, "health", rows, "not healthy", "fencepost status", *footer, findings=findings)
+
+
+async def _assessed_status(client: Client) -> Status:
+    """Give a new leader a moment to gather its facts. Otherwise a node that keeps restarting could look healthy."""
+    status = await client.status()
+    for _ in range(round(STARTING_S / _POLL_S)):
+        if all(each.cause != "starting" for each in status.findings or ()):
+            break
+        await asyncio.sleep(_POLL_S)
+        status = await client.status()
+    return status
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------

@@ -2,30 +2,40 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ....api.findings import findings_of
 from ....api.status import Status
 from ....base.values import UNPRINTABLE, suggested
-from ....outbox.status import Health, HealthState
+from ....outbox.status import Finding, Health, HealthState, Severity, deciding
 from ....raft.reports import Pause
 from ...output import Renderer
 
-_ERROR_LENGTH_MAX = 300
+_ERROR_LENGTH_MAX = 600
 
 
 class Reading(NamedTuple):
-    """The health of one resource or source. ``health`` is None if the node does not lead, or is older than 0.3.0."""
+    """The findings of one subject. ``health`` is None unless a leader of 0.3.0 or later measures the subject."""
 
     subject: str
     name: str
-    health: Health | None
+    findings: list[Finding]
+    health: Health | None = None
     pause: Pause | None = None
+    defined: bool = True
+
+    @property
+    def cause(self) -> Finding | None:
+        return deciding(self.findings, self.subject, self.name)
 
     @property
     def state(self) -> str:
-        return HealthState.PAUSED if self.pause else self.health.state if self.health else "unknown"
+        return self.cause.state if self.cause else HealthState.OK if self.health or not self.defined else "unknown"
+
+    @property
+    def open_decisions(self) -> list[str]:
+        return [_printable(each.message) for each in self.findings if each.severity is Severity.ATTENTION]
 
     @property
     def label(self) -> str:
@@ -35,6 +45,8 @@ class Reading(NamedTuple):
         """Describe the health state, when it began, and its reason."""
         if pause := self.pause:
             return f"paused {render.time(pause.since_ns)} by {pause.by}" + (f": {pause.note!r}" if pause.note else "")
+        if not self.defined:
+            return _printable(self.cause.message) if self.cause else "ok"
         if (health := self.health) is None:
             return "unknown: only a leader of version 0.3.0 or later reports it"
         text = f"{health.state} since {render.time(health.since_ns)}"
@@ -55,36 +67,47 @@ class Reading(NamedTuple):
                 yield "; ".join(facts)
         if self.pause:
             yield f"to continue, run:  {suggested('resource resume', self.name)}"
-        elif health and health.remedy:
-            yield f"remedy: {UNPRINTABLE.sub(' ', health.remedy)}"
+        elif self.cause and self.cause.remedy:
+            yield f"remedy: {UNPRINTABLE.sub(' ', self.cause.remedy)}"
 
 
-def of_resources(status: Status) -> list[Reading]:
-    return [Reading("resource", name, each.health, each.pause) for name, each in sorted(status.resources.items())]
+def _printable(text: str) -> str:
+    return UNPRINTABLE.sub(" ", text[:_ERROR_LENGTH_MAX])
 
 
 def of_all(status: Status) -> list[Reading]:
-    return of_resources(status) + [Reading("source", name, each.health) for name, each in status.sources.items()]
+    """The defined resources and sources, followed by every other subject that has a finding."""
+    found: dict[tuple[str, str], list[Finding]] = {}
+    for finding in findings_of(status):
+        found.setdefault((finding.subject, finding.name), []).append(finding)
+    defined = [(("resource", name), each.health, each.pause) for name, each in sorted(status.resources.items())]
+    defined += [(("source", name), each.health, None) for name, each in status.sources.items()]
+    readings = [Reading(*key, found.pop(key, []), health, pause) for key, health, pause in defined]
+    return readings + [Reading(*key, findings, defined=False) for key, findings in found.items()]
+
+
+def of_resources(status: Status) -> list[Reading]:
+    return [each for each in of_all(status) if each.subject == "resource"]
 
 
 def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
     for each in readings:
-        if each.state not in (HealthState.OK, "unknown"):
+        if each.cause:
             yield f"{each.subject} {each.name}: {each.summary(render)}"
             yield from (f"  {line}" for line in each.details(render))
 
 
-def decision_lines(status: Status) -> Iterator[str]:
-    """Count the commands that wait for an operator. Health does not, unless they hold up others."""
-    for name, each in sorted(status.resources.items()):
-        for state, count in (("in-doubt", each.in_doubt), ("dead", each.dead)):
-            if count:
-                listing = f"fencepost command list --state {state} --resource {shlex.quote(name)}"
-                yield f"resource {name}: {count:,} {state.replace('-', ' ')}:  {listing}"
+def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterator[str]:
+    """The findings that the summaries leave out. ``remedies`` adds the remedy of the one that each summary shows."""
+    for reading in readings:
+        for each in reading.findings:
+            if remedies or each is not reading.cause:
+                what = "remedy" if each is reading.cause else _printable(each.message)
+                yield f"{each.subject} {each.name}: {what}:  {UNPRINTABLE.sub(' ', each.remedy)}".removesuffix(":  ")
 
 
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:
     if readings := of_all(status):
         yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)
     yield from trouble_lines(readings, render)
-    yield from decision_lines(status)
+    yield from finding_lines(readings)

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from ....api.cluster import Election
+from ....api.findings import findings_of
 from ....api.status import Outbox, Status
 from ....base.errors import FencepostError
 from ...app import Session, subcommand
@@ -92,6 +93,7 @@ def summarise(answers: Answers) -> dict[str, Any]:
         "supported_level": newest.supported_level if newest else 1,
         "resources": newest.resources if newest else {},
         "sources": newest.sources if newest else {},
+        "findings": findings_of(newest) if newest else [],
         "clock": newest.clock if newest else None,
     }
 

@@ -61,6 +61,8 @@ def list_columns(render: Renderer, rows: Sequence[CommandSummary]) -> list[Colum
     elif any(row.scheduled for row in rows):
         columns[columns.index("state")] = Column("state", lambda row: row.state + " (scheduled)" * row.scheduled)
         columns.insert(-1, "due=not_before_ns")
+    if render.format != "tsv" and any(row.follows for row in rows):
+        columns.insert(1, "follows")
     return columns
 
 

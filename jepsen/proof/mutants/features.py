@@ -66,6 +66,6 @@ MUTANTS = (
         "name in self._blocked_lanes or ",
         "name in self._retrying and ",
     ),
-    _mutant("health hides an undefined effect", ResourceSession._hindrance, "queue.undefined_effect(now_ns)", "''"),
+    _mutant("health hides an undefined effect", ResourceSession.facts, "queue.undefined_effect(now_ns)", "''"),
     _mutant("health hides a command that is turned away", HealthTracker.record, ">= TURNED_AWAY_FROM", "< 0"),
 )

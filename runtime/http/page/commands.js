@@ -123,7 +123,8 @@ function list(cluster, rows) {
     mayOperate(cluster) && h("label.choice.all", box(null, rows), muted("Select this page")),
     table(rows, {
       "Id.wide": (row) => h("div.choice", box(`Select ${row.id}`, [row]),
-        h("div", commandLink(row.id), row.error && h("small", shorten(row.error)))),
+        h("div", commandLink(row.id), row.follows && h("small", "Follow-up of ", commandLink(row.follows)),
+          row.error && h("small", shorten(row.error)))),
       State: (row) => [stateBadge(row), row.scheduled && h("small", "scheduled for ", time(row.not_before_ns))],
       "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
       Submitted: (row) => time(row.submitted_ns),

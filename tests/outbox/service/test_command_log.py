@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,6 +27,7 @@ from fencepost.outbox.state.codec import Outcome, encode
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.record import CommandRecord, HistoryRow
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.events import Role
 
 from ...world import ResourceSpec, World
 
@@ -40,14 +42,11 @@ class Loop:
 
     def __init__(self, *, leads: bool = True) -> None:
         self.at = 5 * S
-        self.leads = leads
+        self.raft = SimpleNamespace(role=Role.LEADER if leads else Role.FOLLOWER, commit_index=0)
         self.later: list[Callable[[], None]] = []
 
     def now(self) -> int:
         return self.at
-
-    def holds_lease(self) -> bool:
-        return self.leads
 
     def soon(self, callback: Callable[[], None]) -> None:
         self.later.append(callback)
@@ -97,7 +96,7 @@ def test_only_the_leader_writes_the_log_line_in_a_later_loop_iteration() -> None
             log.commands_changed(changes_of([END] * len(rows), rows))
             assert events(logs) == []
             loop.turns()
-    assert [(line["id"], line["log_level"]) for line in events(logs)] == [("op1", "info"), ("op3", "warning")]
+    assert [(line["id"], line["log_level"]) for line in events(logs)] == [("op1", "info"), ("op3", "error")]
 
 
 def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
@@ -108,6 +107,15 @@ def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
         log.commands_changed(changes_of([END._replace(index=7), END], [[command], [command]]))
         loop.turns()
     assert len(events(logs)) == 1
+
+
+def test_endings_that_a_restart_applies_again_are_not_logged_again() -> None:
+    loop = Loop()
+    loop.raft.commit_index = END.index
+    with capture_logs() as logs:
+        CommandLog(loop, Lines.ALL).commands_changed(changes_of([END], [[ended(1, CommandState.DEAD)]]))
+        loop.turns()
+    assert events(logs) == []
 
 
 def test_many_log_lines_are_spread_over_loop_iterations_and_flushed_on_stop() -> None:
@@ -167,8 +175,9 @@ def test_operator_decisions_are_logged_too() -> None:
         world.reply(leader, "command.resolve", id="doubtful", **word)
         world.advance(0.1)
         lines = [(line["id"], line["state"], line["log_level"]) for line in world.logged("command finished")]
+        assert [(line["id"], line["log_level"]) for line in world.logged("command_in_doubt")] == [("doubtful", "error")]
     assert lines == [
-        ("dead", "dead", "warning"),
+        ("dead", "dead", "error"),
         ("dead", "failed", "warning"),
         ("unwanted", "cancelled", "warning"),
         ("doubtful", "succeeded", "info"),

@@ -14,7 +14,7 @@ from ..embedding.support import counting
 @pytest.mark.slow
 @pytest.mark.parametrize("on_own_loop", [True, False])
 async def test_a_blocked_loop_degrades_the_resources_that_wait_for_it(tmp_path, monkeypatch, on_own_loop):
-    monkeypatch.setattr("fencepost.outbox.dispatch.resource_session.BLOCKED_S", 0.1)
+    monkeypatch.setattr("fencepost.outbox.health.findings.BLOCKED_S", 0.1)
     application, go_on = LoopThread("application"), threading.Event()
     outbox = Outbox(handlers_on="own" if on_own_loop else application.start())
     outbox.handlers("mail", guarantee="keyed")

@@ -1,0 +1,106 @@
+"""Feeds applied entries to each resource's :class:`Progress`, and searches its commands without stalling the loop."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+from ...base.units import SECOND
+from ...raft.core.entry import Entry, EntryKind, Snapshot
+from ...raft.node.apply.cluster import SetPause, decode_change
+from ...raft.node.loop import RaftLoop
+from ...raft.node.observers import LoopObserver
+from ..health.facts import Waiting
+from ..health.progress import Progress, WaitSearch
+from ..state.changes import Changes
+from ..state.follow_ups import find_command
+from ..state.machine import OutboxMachine
+from ..state.record import AT_REST
+from .coordinator import EffectsCoordinator
+from .scans import SLICE, Scan, in_slices
+
+REST_PER_COMMAND_NS = SECOND // 5000
+"""The pause after a search, for each command that it visited. Searches then take a few percent of the loop at most."""
+
+
+class ProgressWatch(LoopObserver):
+    """Every node records progress, and the leader searches."""
+
+    def __init__(
+        self, loop: RaftLoop, machine: OutboxMachine, effects: EffectsCoordinator, stall_after_ns: int
+    ) -> None:
+        self._loop = loop
+        self._machine = machine
+        self._effects = effects
+        self._stall_after_ns = stall_after_ns
+        self._progress: defaultdict[str, Progress] = defaultdict(lambda: Progress(stall_after_ns))
+        self._snapshot_ns = machine.cluster_time_ns
+        self._cluster_changes = 0
+        self._found: dict[str, WaitSearch] = {}
+        self._search: Scan | None = None
+        self._search_at = 0
+        self.searched_term = 0
+        """The term in which the last complete search began."""
+
+    def commands_changed(self, changes: Changes) -> None:
+        for _, commands in changes.changed if changes.settled else ():
+            name = commands[0].resource
+            self._progress[name].record(commands, self._machine.pending[name].values())
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if self._cluster_changes == self._loop.applier.cluster.changes:
+            return
+        self._cluster_changes = self._loop.applier.cluster.changes
+        for entry, had_effect in zip(entries, results, strict=True):
+            if entry.kind == EntryKind.CLUSTER and had_effect:
+                match decode_change(entry):
+                    case SetPause(resource, False):
+                        self._progress[resource].resumed_ns = entry.time_ns
+
+    def restored(self, snapshot: Snapshot) -> None:
+        self._snapshot_ns, self._found, self._search = self._machine.cluster_time_ns, {}, None
+
+    def before_turn_ends(self, now: int) -> None:
+        visited = 0
+        while self._search is not None and visited < SLICE:
+            if (count := next(self._search, None)) is None:
+                self._search = None
+            visited += count or 0
+        if self._search is not None:
+            self._loop.soon(self._loop.wake)
+
+    def longest_waits(self) -> dict[str, Waiting]:
+        """By resource, the command that has not advanced for longest. Young commands may be left out.
+
+        A large backlog is searched over several turns. Meanwhile, the commands that the last search found are judged.
+        """
+        now, now_ns, machine = self._loop.now(), self._effects.now_ns(), self._machine
+        if self._search is None and (now >= self._search_at or self.searched_term != self._loop.raft.current_term):
+            self._search = self._search_all()
+            self.before_turn_ends(now)
+        waits = {}
+        for name, search in self._found.items():
+            if search.longest and (command := search.longest.command).state not in AT_REST:
+                waits[name] = Waiting(command, search.since_ns(command, now_ns))
+        # A follow-up is among no resource's commands until the leader has given it a log index.
+        first = next(iter(machine.follow_ups.values()), None)
+        if first and first.time_ns <= now_ns - self._stall_after_ns and (queued := find_command(machine, first.id)):
+            waits[first.resource] = Waiting(queued, first.time_ns)
+        return waits
+
+    def _search_all(self) -> Scan:
+        found, visited, term = {}, 0, self._loop.raft.current_term
+        for name, pending in list(self._machine.pending.items()):
+            oldest = next(iter(pending.values()), None)
+            if oldest is None or oldest.submitted_ns > self._effects.now_ns() - self._stall_after_ns:
+                continue
+            managed = self._effects.managed.get(name)
+            interval_ns = managed.definition.dispatch.interval_ns if managed else 0
+            search = WaitSearch(self._progress[name], interval_ns=interval_ns, snapshot_ns=self._snapshot_ns, term=term)
+            found[name] = search
+            for part in in_slices(pending.values()):
+                search.visit(part, self._effects.now_ns())
+                visited += len(part)
+                yield len(part)
+        self._found, self.searched_term = found, term
+        self._search_at = self._loop.now() + min(visited * REST_PER_COMMAND_NS, self._stall_after_ns // 10)

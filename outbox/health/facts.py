@@ -1,0 +1,107 @@
+"""What the parts of a node observe. They draw no conclusions; :func:`~.findings.assess` does."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ...raft.reports import Pause
+from ..state.record import CommandRecord
+from ..status import STALL_AFTER_NS, Cause
+
+
+class Waiting(NamedTuple):
+    """A due command, and the time since which nothing excuses its lack of progress."""
+
+    command: CommandRecord
+    since_ns: int
+
+
+@dataclass(slots=True, kw_only=True)
+class CallFacts:
+    """The outcomes of a resource's recent calls."""
+
+    last_error: Cause
+    attempts: int
+    transient_failures: int
+    rejections_in_a_row: int
+    last_call_failed: bool
+    was_ok: bool
+    """Whether the previous assessment found the resource ``ok``."""
+    turned_away: CommandRecord | None
+    """An unfinished command for which the resource has repeatedly not been ready."""
+
+
+@dataclass(slots=True, kw_only=True)
+class DispatchFacts:
+    """What the leader sees of a resource that it defines."""
+
+    calls: CallFacts
+    due: int
+    in_flight: int
+    activation: str
+    inactive_ns: int
+    unreachable: bool
+    target_down: bool
+    breaker_holds: bool
+    loop_blocked_s: float
+    overdue_call: str
+    """The operation id of a call that its timeout has not ended."""
+    unread_source: str
+    """A source that has to be read for cancellations before a due command may start."""
+    undefined_effect: str
+    obstacle: CommandRecord | None
+    """A blocked or failing command that keeps a due command of its lane waiting."""
+
+
+@dataclass(slots=True, kw_only=True)
+class ResourceFacts:
+    """There is one for every name that is defined or has commands."""
+
+    defined: bool = True
+    pending: int = 0
+    dead: int = 0
+    in_doubt: int = 0
+    pause: Pause | None = None
+    dispatch: DispatchFacts | None = None
+    longest_wait: Waiting | None = None
+    explanation: str = ""
+    """What the command of ``longest_wait`` is waiting for."""
+    hung: str = ""
+    """In a worker: says so if handlers that have timed out occupy all threads."""
+
+
+@dataclass(slots=True, kw_only=True)
+class SourceFacts:
+    """There is one for every source that is defined, or that the cluster has read before."""
+
+    defined: bool = True
+    counted: bool = True
+    """Whether this leader has counted the table's rows."""
+    failure: Cause | None = None
+    holding: str = ""
+    """Why the relay leaves due rows in the table, if it does."""
+    refused: int = 0
+    first_refused: tuple[int, str] | None = None
+    """The id and the error of the oldest refused row."""
+    waiting_since_ns: int | None = None
+    """The time since which a due row has not advanced, or else since which the table has not been read."""
+    unread_tables: Sequence[str] = ()
+    """The database's other outbox tables that have rows, and that no node reads."""
+    missing_migration: str = ""
+
+
+@dataclass(slots=True, kw_only=True)
+class Facts:
+    now_ns: int = 0
+    stall_after_ns: int = STALL_AFTER_NS
+    cluster_id: str = ""
+    catching_up: bool = False
+    """Whether a new leader has yet to apply its log, or to measure the progress of its commands."""
+    resources: Mapping[str, ResourceFacts] = field(default_factory=dict)
+    sources: Mapping[str, SourceFacts] = field(default_factory=dict)
+    disagreements: Sequence[tuple[str, str, str, str, bool]] = ()
+    """For each source or fence that contradicts the log: subject, name, message, remedy, and whether work is halted."""
+    history_conflicts: Mapping[str, str] = field(default_factory=dict)
+    """The reason why a node's history is not the cluster's, by node."""

@@ -1,0 +1,171 @@
+"""The one function that decides health. It is pure, and everything else only displays its findings.
+
+Health is evidence of progress: due work that has not advanced for ``stall_after`` is reported whatever its cause. The
+known causes only report sooner, and say more.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from functools import partial
+
+from ...base.errors import NotFound
+from ...base.settings import format_duration
+from ...base.units import SECOND
+from ...base.values import suggested
+from ..state.follow_ups import origin_of
+from ..state.record import CommandRecord
+from ..status import Finding, Severity
+from .facts import DispatchFacts, Facts, ResourceFacts, SourceFacts
+
+DEGRADED_SHARE = 0.05
+"""A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
+REJECTIONS_IN_A_ROW = 10
+"""This many rejections in a row suggest a fault in the target or its configuration.
+
+A single rejection, such as a declined card, is normal.
+"""
+BLOCKED_S = 10.0
+"""A blocked effects loop stops all calls, and their timeouts too. After this time it degrades their resources."""
+INACTIVE_NS = 5 * SECOND
+"""An activation or a drain may keep commands waiting for this long."""
+REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+_UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
+
+
+def assess(facts: Facts) -> list[Finding]:
+    """All findings, the most severe first. Among equals, the one that explains most comes first."""
+    found = [*known_causes(facts), *_stalls(facts), *_open_decisions(facts)]
+    return sorted(found, key=lambda each: list(Severity).index(each.severity))
+
+
+def _stalls(facts: Facts) -> Iterator[Finding]:
+    """The rule of progress."""
+    limit_ns, span = facts.now_ns - facts.stall_after_ns, format_duration(facts.stall_after_ns)
+    for name, resource in facts.resources.items():
+        if (wait := resource.longest_wait) and wait.since_ns <= limit_ns and not resource.pause:
+            message = f"{_named(wait.command)} has not advanced for over {span}: {resource.explanation}"
+            operation_id = wait.command.operation_id
+            remedy = suggested("command show", operation_id, "--history")
+            yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy, operation_id)
+    for name, source in facts.sources.items():
+        if source.waiting_since_ns is not None and source.waiting_since_ns <= limit_ns:
+            message = f"the rows of its table have not advanced for over {span}"
+            remedy = "look for a transaction that locks fencepost_outbox or its oldest row"
+            yield Finding("source", name, Severity.DEGRADED, "stalled", message, remedy)
+
+
+def _open_decisions(facts: Facts) -> Iterator[Finding]:
+    """What waits for a person."""
+    for name, resource in facts.resources.items():
+        if pause := resource.pause:
+            message = f"paused by {pause.by}: {pause.note}".removesuffix(": ")
+            yield Finding("resource", name, Severity.PAUSED, "paused", message, suggested("resource resume", name))
+        for state, count in (("in-doubt", resource.in_doubt), ("dead", resource.dead)):
+            if count:
+                message = f"{count:,} {state.replace('-', ' ')}"
+                remedy = f"fencepost command list --state {state} --resource {shlex.quote(name)}"
+                yield Finding("resource", name, Severity.ATTENTION, state, message, remedy)
+    for name, source in facts.sources.items():
+        found = partial(Finding, "source", name, Severity.ATTENTION)
+        if count := source.refused:
+            yield found("refused-rows", f"{count:,} refused row{'s' * (count > 1)}", REFUSED_REMEDY)
+        # The table may be another application's, so it must not fail the plain check of this one.
+        for table in source.unread_tables:
+            remedy = "give the source the search_path with which the application writes, or delete those rows"
+            yield found("unread-table", f"rows wait in {table}, which no node reads", remedy)
+
+
+def known_causes(facts: Facts) -> Iterator[Finding]:
+    found = partial(Finding, "cluster", facts.cluster_id)
+    for node, reason in facts.history_conflicts.items():
+        message = f"{node} has another history: {reason}"
+        yield found(Severity.DEGRADED, "history-conflict", message, "fencepost explain HISTORY_CONFLICT")
+    for subject, name, message, remedy, halts in facts.disagreements:
+        yield Finding(subject, name, Severity.FAILING if halts else Severity.DEGRADED, "disagreement", message, remedy)
+    if facts.catching_up:
+        yield found(Severity.NOTICE, "starting", "the new leader has not examined its commands yet")
+    for name, resource in facts.resources.items():
+        yield from _of_resource(name, resource)
+    for name, source in facts.sources.items():
+        yield from _of_source(name, source)
+
+
+def _of_resource(name: str, resource: ResourceFacts) -> Iterator[Finding]:
+    found = partial(Finding, "resource", name)
+    if not resource.defined and resource.pending:
+        remedy = "define the resource and reload, or cancel its commands"
+        yield found(Severity.DEGRADED, "undefined", f"not defined, and {resource.pending} waiting", remedy)
+    if resource.hung:
+        yield found(Severity.FAILING, "hung", resource.hung, "restart the process")
+    if resource.dispatch and not resource.pause:
+        yield from _of_calls(name, resource.dispatch)
+        yield from _hindrances(name, resource.dispatch)
+
+
+def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
+    calls = seen.calls
+    found = partial(Finding, "resource", name, message=calls.last_error.message, remedy=calls.last_error.remedy)
+    tolerated = calls.attempts * (DEGRADED_SHARE if calls.was_ok else DEGRADED_SHARE / 2)
+    if seen.unreachable:
+        yield found(Severity.FAILING, "unavailable")
+    elif (seen.due and seen.target_down) or calls.rejections_in_a_row >= REJECTIONS_IN_A_ROW:
+        yield found(Severity.FAILING, "errors")
+    elif seen.breaker_holds or calls.transient_failures > tolerated or (seen.due and calls.last_call_failed):
+        yield found(Severity.DEGRADED, "errors")
+
+
+def _hindrances(name: str, seen: DispatchFacts) -> Iterator[Finding]:
+    """What holds back due commands although calls may be succeeding."""
+    found = partial(Finding, "resource", name, Severity.DEGRADED)
+    if seen.loop_blocked_s > BLOCKED_S:
+        remedy = "find the async function that blocks, and make it a plain one"
+        yield found("blocked-loop", "the handlers' event loop is blocked", remedy)
+    if seen.inactive_ns > INACTIVE_NS and seen.due > seen.in_flight and not seen.unreachable:
+        remedy = "it waits for a running call, a hook or a claim; see:  fencepost command list --state dispatched"
+        yield found("inactive", f"commands wait while the resource is {seen.activation}", remedy)
+    if overdue := seen.overdue_call:
+        message = f"{overdue!r} still runs after its timeout: a handler blocks its loop, or ignores cancellation"
+        remedy = "make blocking handlers plain functions, let CancelledError pass, and restart the process"
+        yield found("hung", message, remedy, overdue)
+    if seen.due and seen.unread_source:
+        message = f"scheduled commands wait until source {seen.unread_source!r} is read for cancellations"
+        yield found("unread-source", message, "find out why:  fencepost status")
+    if effect := seen.undefined_effect:
+        message = f"commands wait for the effect {effect!r}, which the leader does not define"
+        yield found("undefined", message, "define the effect and reload, or cancel the commands")
+    if command := seen.obstacle:
+        cause, message = "blocked-lane", f"lane {command.lane!r} waits for {_named(command)} ({command.state})"
+    elif command := seen.calls.turned_away:
+        cause, message = "turned-away", f"{_named(command)} waits"
+    else:
+        return
+    message = f"{message}: {command.error}".removesuffix(": ")
+    yield found(cause, message, suggested("command show", command.operation_id), command.operation_id)
+
+
+def _of_source(name: str, source: SourceFacts) -> Iterator[Finding]:
+    found = partial(Finding, "source", name)
+    if not source.defined:
+        remedy = f"define it again and reload; if it is gone for good, run:  {suggested('cluster accept', name)}"
+        yield found(Severity.DEGRADED, "undefined", "it is no longer defined, so no node reads its rows", remedy)
+    if cause := source.failure:
+        yield found(Severity.FAILING, "unavailable", cause.message, cause.remedy)
+    elif not source.counted:
+        yield found(Severity.NOTICE, "starting", "its rows have not been counted yet")
+    if source.holding:
+        remedy = "find out why they do not finish:  fencepost command list --state committed"
+        yield found(Severity.DEGRADED, "held-rows", f"due rows wait in the table, because {source.holding}", remedy)
+    if source.first_refused:
+        row_id, error = source.first_refused
+        remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else REFUSED_REMEDY
+        yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {error}", remedy)
+    if source.missing_migration:
+        yield found(Severity.NOTICE, "missing-migration", source.missing_migration)
+
+
+def _named(command: CommandRecord) -> str:
+    """A follow-up's own id is a hash, which tells nobody whose work it is."""
+    origin = origin_of(command)
+    return repr(command.operation_id) if origin is None else f"the follow-up of {origin!r}"

@@ -1,0 +1,116 @@
+"""Gathers a node's facts for the health function, and hands the findings to the parts that display them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ..api.status import HistoryStatus
+from ..base.logs import get_logger
+from ..outbox.dispatch.coordinator import EffectsCoordinator
+from ..outbox.dispatch.progress_watch import ProgressWatch
+from ..outbox.dispatch.resource_session import ASSESS_NS
+from ..outbox.health.facts import Facts, ResourceFacts
+from ..outbox.health.findings import assess
+from ..outbox.state.command_state import CommandState
+from ..outbox.state.machine import OutboxMachine
+from ..outbox.status import Finding, Severity
+from ..raft.core.events import RoleChange
+from ..raft.node.loop import RaftLoop
+from ..raft.node.observers import LoopObserver
+from .sources.coordinator import SourceCoordinator
+
+_LOG = get_logger("fencepost.health")
+_LASTING = ("stalled", "undefined")
+"""The causes that are unlikely to pass by themselves, and that nothing else logs as an error."""
+
+
+class HealthMonitor(LoopObserver):
+    """The leader assesses twice a second, so that its log has the findings although nobody asks for them."""
+
+    def __init__(
+        self,
+        loop: RaftLoop,
+        machine: OutboxMachine,
+        effects: EffectsCoordinator,
+        sources: SourceCoordinator,
+        *,
+        history: Callable[[], HistoryStatus],
+        cluster_id: str,
+        stall_after_ns: int,
+    ) -> None:
+        self._loop = loop
+        self._machine = machine
+        self._effects = effects
+        self._sources = sources
+        self._history = history
+        self._cluster_id = cluster_id
+        self._stall_after_ns = stall_after_ns
+        self.progress = ProgressWatch(loop, machine, effects, stall_after_ns)
+        self._assess_at = self._elected_at = 0
+        self._logged: set[tuple[str, str, str]] = set()
+
+    def role_changed(self, change: RoleChange) -> None:
+        self._elected_at = self._loop.now()
+
+    def before_turn_ends(self, now: int) -> None:
+        if now >= self._assess_at and self._effects.token is not None:
+            self._assess_at = now + ASSESS_NS
+            self.findings()
+
+    def findings(self) -> list[Finding]:
+        """Assess now, and update the health of each resource and source. A follower knows only part of the facts."""
+        facts = self._facts()
+        found = assess(facts)
+        for session in self._effects.sessions():
+            session.dispatcher.health.show(found, facts.now_ns)
+        for health in self._sources.health().values():
+            health.tracker.show(found, facts.now_ns)
+        if self._effects.token is not None and not facts.catching_up:
+            self._log(found)
+        return found
+
+    def _facts(self) -> Facts:
+        loop, effects, history = self._loop, self._effects, self._history()
+        leads, now_ns = effects.token is not None, effects.now_ns()
+        # Until its log is applied, a new leader sees commands that ended long ago. That is no excuse for ever.
+        applied = leads and loop.applier.last_applied >= loop.term_start_index()
+        measures = applied or (leads and loop.now() >= self._elected_at + self._stall_after_ns)
+        waits = self.progress.longest_waits() if measures else {}
+        names = [name for name, pending in self._machine.pending.items() if pending or self._machine.dead[name]]
+        resources = {name: self._resource(name) for name in sorted({*effects.managed, *names, *waits})}
+        for session in effects.sessions():
+            resources[session.name].dispatch = session.facts(now_ns)
+        for name, wait in waits.items():
+            resources[name].longest_wait, resources[name].explanation = wait, effects.explanation(wait.command)
+        return Facts(
+            now_ns=now_ns,
+            stall_after_ns=self._stall_after_ns,
+            cluster_id=self._cluster_id,
+            catching_up=leads and self.progress.searched_term != loop.raft.current_term,
+            resources=resources,
+            sources={name: each.facts(now_ns) for name, each in self._sources.health().items()},
+            history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
+        )
+
+    def _resource(self, name: str) -> ResourceFacts:
+        counts, defined = self._machine.counts.get(name, {}), self._effects.has_resource(name)
+        return ResourceFacts(
+            defined=defined,
+            pending=len(self._machine.pending.get(name, ())),
+            dead=counts.get(CommandState.DEAD, 0),
+            in_doubt=counts.get(CommandState.IN_DOUBT, 0),
+            pause=self._loop.applier.cluster.pauses.get(name) if defined else None,
+        )
+
+    def _log(self, found: list[Finding]) -> None:
+        """Log what needs a person, once when it appears. A new leader repeats it, in case the old one could not."""
+        needing = {
+            (each.subject, each.name, each.cause): each
+            for each in found
+            if each.severity is Severity.ATTENTION or each.cause in _LASTING
+        }
+        for key, each in needing.items():
+            if key not in self._logged:
+                fields = {each.subject: each.name, "cause": each.cause}
+                _LOG.error("needs_attention", **fields, error=each.message, next_step=each.remedy)
+        self._logged = set(needing)
