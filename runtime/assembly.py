@@ -72,8 +72,10 @@ from ..transport.peers.identities import PeerIdentities
 from ..transport.peers.link import LinkStatus
 from ..transport.peers.network import Sighting
 from ..transport.wire.handshake import LocalNode
+from ..transport.wire.history import founder_name
 from .health import HealthMonitor
 from .history import HistoryKeeper
+from .instances import InstanceRecorder
 from .machines import state_machines
 from .missing_machine import NoApplication, ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
@@ -102,7 +104,7 @@ class PeerNetwork(Transport, Protocol):
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None: ...
 
-    def disconnect(self, why: str) -> None: ...
+    def disconnect(self, why: str, only: str = "") -> None: ...
 
     def links(self) -> dict[str, LinkStatus]: ...
 
@@ -236,14 +238,18 @@ class WiredNode:
             lambda name: self.effects.measures[name].refused,
         )
         self.measures = NodeMeasures(loop)
+        instances = InstanceRecorder(
+            directory, loop, self.transport.identities, known_levels.peers, self.transport.disconnect
+        )
         self.levels = FeatureLevels(
             loop,
             known_levels,
             initial_level=settings.initial_level,
             created=directory.boot == 1,
             record=directory.record_level,
-            founder=f"{directory.node_id}/{directory.instance_id}",
+            founder=lambda: founder_name(directory.node_id, directory.instance_id, self.clock.time_ns()),
             founded=self.history.founded,
+            instances=instances.unrecorded,
             links=self._links,
             leader_address=self.transport.client_address,
         )
@@ -256,6 +262,7 @@ class WiredNode:
         self.service.admits_proposal = guard.admits
         self.gate = Gate(loop, self.service, self.router, self.lease_machine)
         loop.observe(self.levels)
+        loop.observe(instances)
         loop.observe(self.gate)
         loop.observe(SnapshotPacer(loop, self.machine))
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))

@@ -34,7 +34,7 @@ class HistoryKeeper:
         self.history.log_exclusion()
 
     def founded(self, founder: str) -> None:
-        """The log's first entry was applied, and names the data directory of the cluster's first leader."""
+        """The log's first entry was applied, and names the first leader's data directory and the time."""
         # A forced recovery keeps that entry, but begins a history of its own.
         if self._directory.incarnation == 1:
             self.history.take_origin(f"founding by {founder}")

@@ -13,7 +13,7 @@ from ...base.replies import Reply
 from ...raft.core.entry import Entry, EntryKind, Snapshot
 from ...raft.core.events import Refused
 from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
-from ...raft.node.apply.cluster import RaiseLevel, encode_change, level_entry
+from ...raft.node.apply.cluster import Instances, RaiseLevel, encode_change, level_entry
 from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
@@ -51,15 +51,17 @@ class FeatureLevels(LoopObserver):
         initial_level: int,
         created: bool,
         record: Callable[[int], None],
-        founder: str,
+        founder: Callable[[], str],
         founded: Callable[[str], None],
+        instances: Callable[[], Instances | None],
         links: Callable[[], Mapping[str, Peer]],
         leader_address: Callable[[str], str],
     ) -> None:
         """``created`` says whether this is the first process on the data directory.
 
-        ``record(level)`` durably stores the feature level in that directory. ``founder`` names the directory in the
+        ``record(level)`` durably stores the feature level in that directory. ``founder`` names the founding in the
         first entry, if this node writes it, and ``founded`` gets the name in the first entry that is applied.
+        ``instances`` returns the members' instance ids, which an entry that raises the level carries along.
         """
         self._loop = loop
         self._cluster = loop.applier.cluster
@@ -75,6 +77,7 @@ class FeatureLevels(LoopObserver):
         self._record = record
         self._founder = founder
         self._founded = founded
+        self._instances = instances
         self._links = links
         self._leader_address = leader_address
         self._raised_in_term = 0
@@ -134,7 +137,7 @@ class FeatureLevels(LoopObserver):
         if self.level == SUPPORTED_LEVEL or request.dry_run:
             reply(body, None)
         else:
-            self.propose(level_entry(SUPPORTED_LEVEL), request.limit_s, reply, lambda _: body)
+            self.propose(level_entry(SUPPORTED_LEVEL, self._instances()), request.limit_s, reply, lambda _: body)
 
     def _obstacles(self) -> list[str]:
         """The reasons why the level cannot be raised.
@@ -172,8 +175,9 @@ class FeatureLevels(LoopObserver):
     def _first_entry_data(self) -> bytes:
         level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
         if level > 1 and not self._initial_level and (absent := self._unmet()):
-            return encode_change(_FirstEntry(1, FIRST_VERSIONS[1], absent, self._founder))
-        return encode_change(_FirstEntry(level, FIRST_VERSIONS[level], founder=self._founder)) if level > 1 else b""
+            return encode_change(_FirstEntry(1, FIRST_VERSIONS[1], absent=absent, founder=self._founder()))
+        first = _FirstEntry(level, FIRST_VERSIONS[level], self._instances(), founder=self._founder())
+        return encode_change(first) if level > 1 else b""
 
     def _follow(self) -> None:
         if self.level > self.known.level:
@@ -202,7 +206,7 @@ class FeatureLevels(LoopObserver):
         ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
         if ready and self._raised_in_term != term and (self._needed or not self._unmet()):
             self._raised_in_term = term
-            self.propose(level_entry(self._common_level()), TIMEOUT_S, self._raise_ended, bool)
+            self.propose(level_entry(self._common_level(), self._instances()), TIMEOUT_S, self._raise_ended, bool)
 
     def _raise_ended(self, body: Any, error: BaseException | None) -> None:
         self._raised_in_term = 0

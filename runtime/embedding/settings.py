@@ -59,6 +59,9 @@ class NodeSettings:
     """The ``peer`` address of every other node, by node id."""
     join: bool = False
     """Wait to be added to an existing cluster with :meth:`Node.add_member` or ``fencepost member add``."""
+    bootstrap: bool = True
+    """Found the cluster if the data directory is empty. If false, such a start fails with ``DIRECTORY_EMPTY``,
+    unless ``join`` is set. Turn it off after the first start, so that lost volumes cannot found a second cluster."""
     incarnation: int = 1
     """The cluster's incarnation, for a node that joins after a restore or forced recovery. A member's
     ``status.incarnation`` gives it. Read only while the data directory is empty."""
@@ -87,7 +90,9 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
         return load(Path(settings))
     _check(settings)
     return NodeConfiguration(
-        cluster=ClusterConfiguration(id=settings.cluster_id, join=settings.join, incarnation=settings.incarnation),
+        cluster=ClusterConfiguration(
+            id=settings.cluster_id, join=settings.join, bootstrap=settings.bootstrap, incarnation=settings.incarnation
+        ),
         node=NodeSection(
             id=settings.node_id,
             data_dir=Path(settings.data_dir),
@@ -159,6 +164,7 @@ def _duration(value: Duration) -> str:
 _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "cluster_id": ("cluster.id", _as_is),
     "join": ("cluster.join", bool),
+    "bootstrap": ("cluster.bootstrap", bool),
     "incarnation": ("cluster.incarnation", _as_is),
     "node_id": ("node.id", _as_is),
     "peer": ("node.peer", _as_is),

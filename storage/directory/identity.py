@@ -26,7 +26,6 @@ from pathlib import Path
 from ...base.errors import (
     DirectoryEmpty,
     DirectoryLocked,
-    DirectoryMismatch,
     DirectoryOccupied,
     DirectoryOfOtherCluster,
     DirectoryOfOtherNode,
@@ -163,20 +162,9 @@ class DataDirectory:
         return dict(self._instances)
 
     def remember_instance(self, node_id: str, instance_id: str) -> None:
-        """Durably record a peer's instance id.
-
-        Raises DirectoryMismatch if the peer had a different one, which means that its disk was replaced. Raises
-        StorageFull or StorageError if the write fails.
-        """
-        known = self._instances.get(node_id)
-        if known == instance_id:
+        """Durably record a peer's instance id, in place of any other. Raises StorageFull or StorageError."""
+        if self._instances.get(node_id) == instance_id:
             return
-        if known is not None:
-            raise DirectoryMismatch(
-                f"node {node_id} was instance {known} and is now {instance_id}: "
-                "its data directory was wiped or replaced",
-                next_step=f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED",
-            )
         instances = {**self._instances, node_id: instance_id}
         self.reserve.retry_if_full(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))
         self._instances = instances

@@ -127,6 +127,14 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
     assert ["HISTORY_CONFLICT" in each for each in warnings(answers)] == [True]
 
 
+def test_status_shows_both_foundings(node: MakeStatus) -> None:
+    origins = {"n1": "founding on Monday", "n2": "founding on Friday", "n3": "founding on Friday", "n4": ""}
+    answers = {f"{name}:1": node(name, "follower", 1, "", history={"origin": each}) for name, each in origins.items()}
+    assert any(
+        "n1 from the founding on Monday; n2, n3 from the founding on Friday;" in each for each in warnings(answers)
+    )
+
+
 def test_status_warns_of_a_node_without_the_state_machine_of_the_others(node: MakeStatus) -> None:
     machines = {"n1": True, "n2": None, "n3": False}
     answers = {f"{name}:1": node(name, "follower", 1, "", state_machine=has) for name, has in machines.items()}

@@ -1,4 +1,4 @@
-"""A client stops using nodes of an old cluster incarnation once it has seen a newer one."""
+"""A client stops using nodes of an old cluster incarnation once a newer one has shown a leader."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from fencepost.transport.client.api import Client
 from fencepost.transport.listener import ClientListener
 
 from .samples import local_node
-from .world import FakeNode, SteadyClock
+from .world import FakeNode, SteadyClock, follow
 
 
 class NodeOf(FakeNode):
@@ -36,7 +36,6 @@ async def test_client_leaves_old_incarnation_after_seeing_new_one() -> None:
     async with NodeOf(1) as old, NodeOf(2, "n2") as new, Client([old.address, new.address], clock=clock) as client:
         await client.submit(command("before"))
         assert [len(node.submissions) for node in (old, new)] == [1, 0]
-        # Any call to the new node reveals its incarnation.
         await client.call("status", {}, endpoint=new.address)
         await client.submit(command("after"))
         assert [len(node.submissions) for node in (old, new)] == [1, 1]
@@ -60,3 +59,15 @@ async def test_client_never_returns_to_old_incarnation() -> None:
 async def test_new_client_accepts_later_incarnation() -> None:
     async with NodeOf(7) as node, Client([node.address], timeout_s=10) as client:
         assert (await client.submit(command("one"))).state == "succeeded"
+
+
+@pytest.mark.parametrize("names_a_leader", [False, True])
+async def test_follower_of_a_newer_incarnation_counts_only_if_it_names_a_leader(names_a_leader) -> None:
+    async with NodeOf(1) as old, NodeOf(2, "n2") as other, NodeOf(2, "n3") as new:
+        other.role, other.script = "follower", follow
+        other.hint = new.address if names_a_leader else ""
+        async with Client([other.address, old.address], clock=SteadyClock()) as client:
+            await client.call("status", {}, endpoint=other.address)
+            await client.submit(command("one"))
+            assert [len(node.submissions) for node in (old, new)] == ([0, 1] if names_a_leader else [1, 0])
+            assert (await client.identity())[1] == (2 if names_a_leader else 1)

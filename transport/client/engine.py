@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ...base.backoff import backoff
@@ -84,7 +85,7 @@ class Engine:
         self.reroutes = Reroutes()
         self.session: Session | None = None
         self.incarnation = 0
-        """The highest cluster incarnation seen."""
+        """The highest cluster incarnation that has shown a leader."""
         self.cluster_id = ""
         """The cluster of the node that was reached last."""
         self.search = LeaderSearch(addresses, self, options, self._wake_alarm)
@@ -192,18 +193,22 @@ class Engine:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
-        """Check a node's handshake.
-
-        If the node has a newer incarnation, disconnect from nodes with older incarnations.
-        """
         check_welcome_to_client(self.options.cluster_id, welcome, incarnation=self.incarnation)
         self.cluster_id, link.incarnation = welcome.cluster_id, welcome.incarnation
-        if welcome.incarnation > self.incarnation:
-            self.incarnation = welcome.incarnation
-            for endpoint in list(self.endpoints):
+
+    def leader_seen(self, link: ClientLink) -> None:
+        """Give up all older incarnations for good.
+
+        A handshake is not enough for that. One node that was restored by mistake has a higher incarnation too, but
+        never a leader, and must not turn the client away from the healthy majority.
+        """
+        if link.incarnation > self.incarnation:
+            self.incarnation = link.incarnation
+            for endpoint in self.endpoints:
                 left = endpoint.link
-                if left is not None and left.incarnation < welcome.incarnation:
-                    left.abort(f"it has incarnation {left.incarnation}, others have {welcome.incarnation}")
+                if left is not None and left.incarnation < link.incarnation:
+                    left.leader_term = 0  # Terms of different incarnations cannot be compared.
+                    left.abort(f"it has incarnation {left.incarnation}, others have {link.incarnation}")
 
     def link_lost(self, link: ClientLink) -> None:
         if self.closed or not self.search.lost(link):
@@ -226,6 +231,9 @@ class Engine:
     def answered(self, link: ClientLink, answers: list[Answer]) -> None:
         table = self._table
         link.outstanding -= len(answers)
+        # A node without a leader can still replay the answer of a finished command.
+        if link.incarnation > self.incarnation and any(each.status == _DONE and not each.replayed for each in answers):
+            self.leader_seen(link)
         first: Request | None = None
         for answer in answers:
             request = table.get(answer.request_id)
@@ -347,8 +355,15 @@ class Engine:
     def call_on(self, link: ClientLink, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
         self._last_id = request_id = self._last_id + 1
         future = link.call(request_id, method, parameters)
+        if method == "status" and link.incarnation > self.incarnation:
+            future.add_done_callback(partial(self._look_for_leader, link))
         self._watch(NEVER)
         return future
+
+    def _look_for_leader(self, link: ClientLink, reply: asyncio.Future[Any]) -> None:
+        status = None if reply.cancelled() or reply.exception() else reply.result()
+        if isinstance(status, dict) and (status.get("leader") or status.get("role") == "leader"):
+            self.leader_seen(link)
 
     def _expire(self, request: Request, now: int) -> None:
         """End a request at its deadline, and the later ones of its lane whose time is almost up too.

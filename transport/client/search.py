@@ -51,6 +51,9 @@ class SearchOwner(LinkOwner, Protocol):
     def waiting(self) -> bool:
         """Whether requests are queued."""
 
+    def leader_seen(self, link: ClientLink) -> None:
+        """The node on ``link`` leads or names a leader."""
+
     def leader_confirmed(self, link: ClientLink) -> None:
         """The node on ``link`` is a confirmed leader: resend overdue requests to it."""
 
@@ -196,6 +199,8 @@ class LeaderSearch:
     def not_the_leader(self, link: ClientLink, answer: Answer) -> None:
         """Switch to the leader that a follower names, unless redirects form a cycle or that leader has just failed."""
         endpoint, hint = link.endpoint, answer.detail
+        if hint:
+            self._owner.leader_seen(link)
         link.to_follower = True
         self._refresh_at_ns = 0
         if endpoint.probed_term != answer.term:  # A status reply from the same term is more detailed, so keep it.

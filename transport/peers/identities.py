@@ -1,8 +1,10 @@
 """Tracks the data directory and process of each peer, to detect replaced disks and copied directories.
 
-A node id is permanently bound to the first instance (data directory) seen with it, even if the node is not currently a
-peer. A directory's boot number increases each time it is opened. A second process with the same number therefore runs
-on a copy, and a process with a lower number runs on a stale copy. Both are refused.
+A node id is bound to the instance (data directory) that the log records for it. Until there is such a record, as in
+the first election or below feature level 5, it is bound to the first instance seen with it.
+
+A directory's boot number increases each time it is opened. A second process with the same number therefore runs on a
+copy, and a process with a lower number runs on a stale copy. Both are refused.
 
 A higher number means either a restart or a copy of a running node's directory. The new process must wait while a
 connection to the earlier process is open, so this node never accepts votes or acknowledgements from two processes under
@@ -14,12 +16,13 @@ higher number is ever told to exit, so peers that disagree cannot stop both proc
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from msgspec import structs
 
 from ...base.errors import DirectoryCopied, FencepostError, HandshakeRefused, StorageError, TransportError
 from ...base.logs import get_logger
+from ...raft.core.configuration import Configuration
 from ...raft.core.level import LevelUnsupported, check_supported
 from ..connection import FramedConnection
 from ..wire.codec import Hello, Welcome
@@ -44,7 +47,7 @@ class PeerIdentities:
         on_failure: Callable[[BaseException], None] | None,
     ) -> None:
         self._node = node
-        self.history = node.history or History(node.node_id)
+        self.history = node.history or History(node.node_id, configuration=lambda: Configuration((node.node_id,)))
         self._known_instances = dict(known_instances)
         self._remember_instance = remember_instance
         self._on_failure = on_failure
@@ -62,6 +65,21 @@ class PeerIdentities:
         self.has_machine: dict[str, bool] = {}
         """For each peer: whether it ran with an application's state machine at its latest handshake."""
 
+    def follow_record(self, instances: Mapping[str, str]) -> list[str]:
+        """Adopt the instances that the log records. Returns the peers that were known under another."""
+        corrected = []
+        for node, instance_id in instances.items():
+            if node == self._node.node_id:
+                self.history.recorded(as_own=instance_id == self._node.instance_id)
+                continue
+            if self._known_instances.get(node, instance_id) != instance_id:
+                corrected.append(node)
+            # A failed disk has stopped the node. On a full one, the next start reads the record from the log again.
+            with suppress(StorageError):
+                self._remember(node, instance_id)
+            self._known_instances[node] = instance_id
+        return corrected
+
     def hello_to(self, peer: str, address: str = "", *, unexpected: bool = False) -> Hello:
         known = self._known_instances.get(peer, "") if self.history.answers_for(peer) else ""
         return structs.replace(hello_to_peer(self._node, peer, address, unexpected=unexpected), to_instance_id=known)
@@ -75,10 +93,11 @@ class PeerIdentities:
 
     def check_hello(self, hello: Hello) -> None:
         """Check a peer that dialled this node. Raises the same errors as ``check_welcome``."""
+        # A node that waits to join is dialled only by the cluster that has added it. If an earlier contact with a wrong
+        # directory made it refuse that cluster's leader, it could never read the record.
+        known = {} if self.history.waits_to_join else self._known_instances
         with self._checking(hello.node_id):
-            check_peer_hello(
-                self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
-            )
+            check_peer_hello(self._node, hello, peers=self.peers, known_instances=known, retired=self.retired)
             self._admit(hello, dialled=False)
 
     @contextmanager

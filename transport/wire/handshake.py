@@ -164,10 +164,10 @@ def check_peer_hello(
             next_step=f"stop {hello.node_id}; to come back it needs a node id that was never used, and an empty "
             "data directory",
         )
-    _check_instance(local, hello.node_id, hello.instance_id, known_instances, is_peer=hello.node_id in peers)
+    _check_instance(local, hello, known_instances, is_peer=hello.node_id in peers)
     if local.history is not None and hello.to_instance_id not in ("", local.instance_id):
         # Only here is the sender known to be neither removed nor wiped itself.
-        local.history.disowned_by(hello.node_id)
+        local.history.disowned_by(hello.node_id, hello.origin)
         local.history.check_included()
     _check_bootstrap(local, hello.node_id, hello.bootstrap_digest)
 
@@ -182,7 +182,7 @@ def check_welcome(local: LocalNode, to_node_id: str, welcome: Welcome, *, known_
             next_step=f"correct the address of {to_node_id} in the configuration of {local.node_id}",
         )
     _check_node_id(local, welcome.node_id)
-    _check_instance(local, welcome.node_id, welcome.instance_id, known_instances, is_peer=True)
+    _check_instance(local, welcome, known_instances, is_peer=True)
     _check_bootstrap(local, welcome.node_id, welcome.bootstrap_digest)
 
 
@@ -208,7 +208,7 @@ def check_client_hello(local: LocalNode, hello: Hello) -> None:
 def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: int = 0) -> None:
     """Check the ``Welcome`` that a client received. Raises :class:`HandshakeRefused`.
 
-    An empty ``cluster_id`` accepts any cluster. ``incarnation`` is the highest that the client has seen. A node of an
+    An empty ``cluster_id`` accepts any cluster. ``incarnation`` is the highest that has shown a leader. A node of an
     older incarnation is refused: it may still act as leader, but what it commits is lost.
     """
     _check_version(welcome.version, CLIENT_VERSION)
@@ -220,8 +220,8 @@ def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: i
     if welcome.incarnation < incarnation:
         raise IncarnationMismatch(
             f"node {welcome.node_id} has incarnation {welcome.incarnation} of cluster {welcome.cluster_id!r}, "
-            f"and others have {incarnation}: it missed a restore or a forced recovery",
-            next_step=f"stop {welcome.node_id}; fencepost explain INCARNATION_MISMATCH",
+            f"but this client has seen a leader of incarnation {incarnation}",
+            next_step="fencepost explain INCARNATION_MISMATCH",
         )
 
 
@@ -247,8 +247,8 @@ def _check_cluster(local: LocalNode, cluster_id: str, incarnation: int, node_id:
     if incarnation != local.incarnation:
         raise IncarnationMismatch(
             f"node {node_id} has incarnation {incarnation} of the cluster, but node {local.node_id} "
-            f"has {local.incarnation}: one of them missed a restore or a forced recovery",
-            next_step="stop the node of the lower incarnation; fencepost explain INCARNATION_MISMATCH",
+            f"has {local.incarnation}: only one of them went through a restore or a forced recovery",
+            next_step="fencepost explain INCARNATION_MISMATCH",
         )
 
 
@@ -267,12 +267,16 @@ def _check_node_id(local: LocalNode, node_id: str) -> None:
 
 
 def _check_instance(
-    local: LocalNode, node_id: str, instance_id: str, known_instances: Mapping[str, str], *, is_peer: bool
+    local: LocalNode, peer: Hello | Welcome, known_instances: Mapping[str, str], *, is_peer: bool
 ) -> None:
+    node_id, instance_id = peer.node_id, peer.instance_id
     if not instance_id:
         raise HandshakeRefused(f"node {node_id} sent no instance id")
     known = known_instances.get(node_id)
     if known is not None and known != instance_id:
+        if local.history is not None and (reason := local.history.other_origin(node_id, peer.origin)):
+            # Either directory may be the one that was wiped, so the message blames neither.
+            raise InstanceChanged(reason, next_step="fencepost explain HISTORY_CONFLICT")
         next_step = f"put back the data directory that {node_id} had; fencepost explain INSTANCE_CHANGED"
         if not is_peer:
             next_step = f"{next_step}; if it was never a member: join under a node id that was never used"

@@ -9,24 +9,40 @@ that of the first member that it meets.
 
 **Exclusion.** Refusing a wiped node is not enough, because a majority of wiped nodes would elect each other. So a node
 that a member knows under another instance excludes itself: it never votes, leads or connects again. This is stored in
-its data directory, and thus holds after that member has stopped.
+its data directory, and thus holds after that member has stopped. An empty directory under the id of a removed node is
+excluded in the same way.
 
 A node believes only a peer that it would admit itself. Otherwise a wiped or removed node, whose memory of its peers may
-be wrong, could exclude a healthy majority.
+be wrong, could exclude a healthy majority. Nor does it believe a peer of a later founding, or one that contradicts
+the log of their common origin.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from datetime import UTC, datetime
 
 from ...base.errors import BootstrapMismatch, FencepostError, HistoryConflict, IncarnationMismatch, InstanceChanged
 from ...base.logs import get_logger
+from ...base.units import SECOND
 from ...raft.core.configuration import Configuration
+from .handshake import NotAMember
 
 _log = get_logger("fencepost.transport")
 
 _CONFLICTS = (BootstrapMismatch, HistoryConflict, IncarnationMismatch, InstanceChanged)
 _NEXT_STEP = "fencepost explain HISTORY_CONFLICT"
+_FOUNDED_ON = " on "
+
+
+def founder_name(node_id: str, instance_id: str, now_ns: int) -> str:
+    """Name a founding. Its time tells operators and nodes which of two foundings came first."""
+    return f"{node_id}/{instance_id}{_FOUNDED_ON}{datetime.fromtimestamp(now_ns // SECOND, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _founded_on(origin: str) -> str:
+    """The time of a founding, as sortable text. Older versions recorded none, so their foundings sort first."""
+    return origin.partition(_FOUNDED_ON)[2]
 
 
 class History:
@@ -52,6 +68,8 @@ class History:
         self.origin = origin
         self.excluded = excluded
         """Why this node is excluded; empty if it is not."""
+        self._recorded = False
+        """Whether the log names this data directory as the node's own."""
         self._admitted_origins = {origin} - {""}
         self._accepted_by = set(met)
         self._first_founder = first_founder
@@ -63,6 +81,10 @@ class History:
         """The members whose history differs from this node's, each with the reason."""
         return {peer: self._conflicts[peer] for peer in self._configuration().members if peer in self._conflicts}
 
+    @property
+    def waits_to_join(self) -> bool:
+        return not self._configuration().members
+
     def answers_for(self, peer: str) -> bool:
         """Whether this node may tell a peer that it is excluded. Both must be members."""
         members = self._configuration().members
@@ -73,13 +95,16 @@ class History:
         if self.excluded:
             raise HistoryConflict(f"node {self._node_id} is excluded: {self.excluded}", next_step=_NEXT_STEP)
 
+    def other_origin(self, peer: str, origin: str) -> str:
+        """A sentence that names both origins if the peer has another; otherwise empty."""
+        if origin and self.origin and origin != self.origin:
+            return f"node {peer} comes from the {origin}, but node {self._node_id} from the {self.origin}"
+        return ""
+
     def check_origin(self, peer: str, origin: str) -> None:
         """Raise :class:`HistoryConflict` if the peer has another origin."""
-        if origin and self.origin and origin != self.origin:
-            raise HistoryConflict(
-                f"node {peer} comes from the {origin}, but node {self._node_id} from the {self.origin}",
-                next_step=_NEXT_STEP,
-            )
+        if reason := self.other_origin(peer, origin):
+            raise HistoryConflict(reason, next_step=_NEXT_STEP)
 
     def adopt_origin(self, peer: str, origin: str, *, dialled: bool) -> None:
         """Take the origin of an admitted peer if this node has none, and the peer is a member.
@@ -121,14 +146,26 @@ class History:
         if peer not in self._accepted_by and self._configuration().is_voter(peer):
             if isinstance(error, InstanceChanged):
                 self.disowned_by(peer)
+            elif isinstance(error, NotAMember):
+                self._exclude(f"{peer} says that it was removed from the cluster")
             elif isinstance(error, IncarnationMismatch) and self._first_founder:
                 # The files of a restored cluster still say how to found its first incarnation.
                 self._exclude(f"{peer} belongs to a later incarnation, which a restore or forced recovery has begun")
         self.note_refusal(peer, error)
 
-    def disowned_by(self, peer: str) -> None:
-        """A member knows this node under another instance."""
+    def disowned_by(self, peer: str, origin: str = "") -> None:
+        """A member knows this node under another instance. ``origin`` is the member's, if it has named one."""
+        if self.origin and _founded_on(origin) > _founded_on(self.origin):
+            return  # The peer met the empty directory with which the cluster was founded again.
+        if self._recorded and origin and origin == self.origin:
+            return  # The peer still goes by its first contact, and will read the record when it catches up.
         self._exclude(f"{peer} knows it with another data directory, so its disk was wiped or replaced")
+
+    def recorded(self, *, as_own: bool) -> None:
+        """The log names a data directory for this node, which is this one or another."""
+        self._recorded = as_own
+        if not as_own:
+            self._exclude("the log records another data directory for it, so its disk was wiped or replaced")
 
     def _exclude(self, reason: str) -> None:
         if not self.excluded:

@@ -197,6 +197,13 @@ def history_warnings(nodes: Sequence[Status]) -> Iterator[str]:
         if not excluded.keys() & {each.node_id, peer}
     }
     found += [f"{pair} have different histories: {reason}" for pair, reason in conflicts.items()]
+    origins: dict[str, list[str]] = {}
+    for each in nodes:
+        if each.history.origin:
+            origins.setdefault(each.history.origin, []).append(each.node_id)
+    if len(origins) > 1:
+        sides = (f"{', '.join(names)} from the {origin}" for origin, names in origins.items())
+        found.append(f"the nodes' data has different origins: {'; '.join(sides)}")
     yield from (f"{text}; fencepost explain HISTORY_CONFLICT" for text in found)
     lacking = [each.node_id for each in nodes if each.state_machine is False]
     if lacking and any(each.state_machine for each in nodes):

@@ -32,6 +32,6 @@ MUTANTS = (
         "record_history(history.origin, history.excluded)",
         "record_history(history.origin, '')",
     ),
-    _mutant("origins are not compared", History.check_origin, "origin != self.origin", "False"),
+    _mutant("origins are not compared", History.other_origin, "origin != self.origin", "False"),
     _mutant("a restore does not record its backup", restore.restore_directory, "_origin(file.label)", "''"),
 )

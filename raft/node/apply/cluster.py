@@ -1,4 +1,4 @@
-"""The cluster's own state machine: its feature level, tokens, revocations and pauses. Entries and state are JSON."""
+"""The cluster's own state machine: its feature level, instance ids, tokens, revocations and pauses, all as JSON."""
 
 from __future__ import annotations
 
@@ -13,11 +13,24 @@ from ...core.level import FIRST_VERSIONS, check_supported
 from ...reports import Pause
 
 TOKENS_MAX = 10_000
+INSTANCES_LEVEL = 5
 
 
-class RaiseLevel(msgspec.Struct, frozen=True, tag="level"):
+class Instances(msgspec.Struct, frozen=True, tag="instances"):
+    """The instance ids of members' data directories, by node id. This entry requires feature level 5.
+
+    A node's first record is final. A later incarnation has new directories, so it starts without any record.
+    """
+
+    incarnation: int
+    members: dict[str, str]
+
+
+class RaiseLevel(msgspec.Struct, frozen=True, tag="level", omit_defaults=True):
     level: int
     needs: str
+    instances: Instances | None = None
+    """Recorded together with the level, so that a new cluster knows its founders from its first entry."""
 
 
 class CreateToken(msgspec.Struct, frozen=True, tag="token.create"):
@@ -44,7 +57,7 @@ class SetPause(msgspec.Struct, frozen=True, tag="pause"):
     note: str
 
 
-ClusterChange = RaiseLevel | CreateToken | RevokeToken | RevokeCertificate | SetPause
+ClusterChange = RaiseLevel | Instances | CreateToken | RevokeToken | RevokeCertificate | SetPause
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -70,6 +83,7 @@ class ClusterState(_Level):
     pauses: dict[str, Pause] | msgspec.UnsetType = msgspec.UNSET
     """The pauses, by resource. Unset until the first pause, so that the encoding at lower feature levels is
     unchanged."""
+    instances: Instances | msgspec.UnsetType = msgspec.UNSET
 
 
 encode_change = msgspec.json.Encoder().encode
@@ -87,8 +101,8 @@ def decode_change(entry: Entry) -> ClusterChange:
     return change
 
 
-def level_entry(level: int) -> bytes:
-    return encode_change(RaiseLevel(level, FIRST_VERSIONS[level]))
+def level_entry(level: int, instances: Instances | None = None) -> bytes:
+    return encode_change(RaiseLevel(level, FIRST_VERSIONS[level], instances))
 
 
 class ClusterMachine:
@@ -110,6 +124,14 @@ class ClusterMachine:
     def pauses(self) -> dict[str, Pause]:
         return self.state.pauses or {}
 
+    def instances(self, incarnation: int) -> dict[str, str]:
+        """The instance ids that this incarnation has recorded, by node id."""
+        record = self.state.instances
+        return record.members if record and record.incarnation == incarnation else {}
+
+    def _record(self, new: Instances) -> None:
+        self.state.instances = Instances(new.incarnation, new.members | self.instances(new.incarnation))
+
     def apply(self, entry: Entry) -> bool:
         """Apply an entry, and return False if it had no effect.
 
@@ -120,9 +142,13 @@ class ClusterMachine:
         state = self.state
         self.changes += 1
         match change:
-            case RaiseLevel(level, needs) if level > state.level:
+            case RaiseLevel(level, needs, instances) if level > state.level:
                 check_supported(level, needs, f"from entry {entry.index} on, the log")
                 state.level, state.needs, state.level_index = level, needs, entry.index
+                if instances and level >= INSTANCES_LEVEL:
+                    self._record(instances)
+            case Instances():
+                self._record(change)
             case CreateToken(name, sha256, roles, created_by):
                 if name not in state.tokens and len(state.tokens) >= TOKENS_MAX:
                     return False

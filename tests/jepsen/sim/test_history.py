@@ -185,3 +185,93 @@ def test_removed_member_cannot_exclude_anybody():
         restart(world, name, "n4")
         assert excluded(world) == []
         assert world.node("n4").raft.leader == world.elect().name
+
+
+def put_back(world, name, disk):
+    world.kill(name)
+    world.hosts[name].disk.restore(disk)
+    restart(world, name)
+
+
+def add_learner(world, name):
+    world.elect()
+    world.change_members(Change(ChangeKind.ADD_LEARNER, name, peer_address(name)))
+    world.run_for(LONG)
+
+
+def instances(world):
+    return {node.name: node.directory.instance_id for node in world.up()}
+
+
+def test_new_member_knows_the_right_directory_of_a_node_that_it_never_met():
+    with running_world() as world:
+        world.run_for(SECOND)
+        world.kill("n3")
+        world.add_node("n4")
+        world.start("n4")
+        add_learner(world, "n4")
+        world.kill("n1")
+        world.kill("n2")
+        copies = wipe(world, "n3")
+        assert excluded(world) == ["n3"]
+        put_back(world, "n3", copies["n3"])
+        restart(world, "n1")
+        assert excluded(world) == []
+        assert world.elect().applier.cluster.instances(1).items() >= instances(world).items()
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_record_corrects_the_first_contact_of_a_node_that_waited_to_join(leads):
+    with running_world() as world:
+        name = next(each for each in world.names if (each == world.elect().name) == leads)
+        world.add_node("n4")
+        restart(world, "n4")
+        world.node("n4").directory.remember_instance(name, "of an empty directory")
+        restart(world, "n4")
+        add_learner(world, "n4")
+        assert world.node("n4").directory.known_instances()[name] == instances(world)[name]
+        assert (excluded(world), conflicts(world, "n4"), world.settled()) == ([], [], True)
+
+
+def test_instances_are_recorded_from_level_5_and_anew_in_each_incarnation():
+    with World(1, level=4) as world:
+        restart(world, *world.names)
+        assert b"instances" not in world.elect().applier.cluster.snapshot()[0]
+        world.client().call("cluster.upgrade")
+        world.run_for(LONG)
+        assert world.node("n1").applier.cluster.instances(1) == instances(world)
+        world.kill("n2")
+        world.kill("n3")
+        recover(world, "n1", "n2")
+        world.incarnation, world.hosts["n2"].voters = 2, ()
+        world.start("n1")
+        wipe(world, "n2")
+        assert (excluded(world), world.node("n2").applier.cluster.instances(2)) == ([], instances(world))
+
+
+def test_removed_nodes_found_no_cluster_on_empty_directories():
+    with running_world() as world:
+        for name in ("n1", "n2"):
+            world.elect()
+            world.change_members(Change(ChangeKind.REMOVE, name))
+            world.run_for(LONG)
+        wipe(world, "n1", "n2")
+        assert (excluded(world), [node.name for node in world.up() if node.leads]) == (["n1", "n2"], ["n3"])
+
+
+def test_directory_that_returns_to_a_second_founding_is_not_called_wiped():
+    with running_world() as world:
+        world.run_for(LONG)
+        first = world.node("n1").history.status().origin
+        copies = wipe(world, *world.names)
+        world.add_node("n4")  # The first founding does not know this member, and so has no reason to refuse it.
+        world.start("n4")
+        add_learner(world, "n4")
+        put_back(world, "n1", copies["n1"])
+        second = world.node("n2").history.status()
+        assert first.split(" on ")[1] < second.origin.split(" on ")[1]
+        assert first in second.conflicts["n1"]
+        assert second.origin in second.conflicts["n1"]
+        assert excluded(world) == []
+        put_back(world, "n2", copies["n2"])
+        assert world.elect().history.status().origin == first

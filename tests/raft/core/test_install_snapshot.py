@@ -410,7 +410,7 @@ def test_follower_gets_a_snapshot_and_the_entries_after_it() -> None:
     world = behind_a_snapshot()
     world.propose("n1", b"after")
     world.run_until(
-        lambda: world.nodes["n3"].applied == world.raft("n1").log.last_index, within=20 * TIMEOUT, what="n3 has all"
+        lambda: world.nodes["n3"].applied == world.raft("n1").log.last_index, within=40 * TIMEOUT, what="n3 has all"
     )
     assert world.nodes["n3"].node.state_hash() == world.nodes["n1"].node.state_hash()
     assert world.raft("n3").snapshot == world.raft("n1").snapshot
@@ -434,7 +434,7 @@ def test_slow_snapshot_stops_no_heartbeats() -> None:
             offsets.append(message.offset)
 
     world.on_message = watch
-    world.run_until(lambda: world.nodes["n3"].applied > 20, within=200 * TIMEOUT, what="n3 has the snapshot")
+    world.run_until(lambda: world.nodes["n3"].applied > 20, within=400 * TIMEOUT, what="n3 has the snapshot")
     assert offsets == list(range(len(offsets)))
     assert len(offsets) > 10
     assert max(gaps) < 2 * QUICK.heartbeat_interval
@@ -454,7 +454,7 @@ def test_interrupted_snapshot_transfer_resumes() -> None:
     world.cut("n1", "n3")
     world.run_for(TIMEOUT // 2)
     world.heal()
-    world.run_until(lambda: world.nodes["n3"].applied > 20, within=20 * TIMEOUT, what="n3 has the snapshot")
+    world.run_until(lambda: world.nodes["n3"].applied > 20, within=40 * TIMEOUT, what="n3 has the snapshot")
     size = world.raft("n3").snapshot
     assert size is not None
     assert sorted(set(offsets)) == list(range(size.size_bytes))

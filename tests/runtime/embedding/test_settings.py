@@ -13,7 +13,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import Command, ConfigurationError, Node, NodeSettings, Retention, Retryable, Wait
+from fencepost.base.errors import DirectoryEmpty
 from fencepost.base.settings import settings_of
+from fencepost.jepsen.cluster.local import free_port
 from fencepost.resources.registry import find_kind
 from fencepost.runtime.config.settings import SECTIONS
 from fencepost.runtime.embedding.settings import _FILE_KEYS, configuration_of
@@ -129,3 +131,14 @@ async def test_a_node_runs_with_the_extreme_value_of_every_setting(end, monkeypa
         assert (await client.call("status", {}))["role"] == "leader"
         await cluster.restart()
         assert (await client.submit(Command("two", "db", "one", "", b"{}"))).state == "succeeded"
+
+
+async def test_node_without_bootstrap_needs_its_data(tmp_path):
+    peer, client = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    first = dataclasses.replace(SETTINGS, data_dir=tmp_path / "n1", peer=peer, client=client)
+    later = dataclasses.replace(first, bootstrap=False)
+    with pytest.raises(DirectoryEmpty):
+        await Node(later).__aenter__()
+    for settings in (first, later):
+        async with Node(settings) as node:
+            assert (await node.wait_for_leader()).leader == "n1"

@@ -196,16 +196,14 @@ def test_a_newer_format_is_refused_before_anything_is_touched(name: str) -> None
     assert disk.read(ROOT / FIRST) == before
 
 
-@pytest.mark.scenario("S21")
-def test_peer_with_a_changed_instance_id_is_refused() -> None:
+def test_instance_id_of_a_peer_can_be_corrected() -> None:
     disk = used_directory()
     directory = open_directory(disk)
-    directory.remember_instance("n2", "aa")
-    with pytest.raises(DirectoryMismatch, match="node n2 was instance aa and is now bb"):
-        directory.remember_instance("n2", "bb")
-    assert directory.known_instances() == {"n2": "aa"}
+    directory.remember_instance("n2", "bb")
+    directory.close()
+    directory = open_directory(disk)
     directory.known_instances()["n2"] = "cc"
-    assert directory.known_instances() == {"n2": "aa"}
+    assert directory.known_instances() == {"n2": "bb"}
     directory.close()
 
 

@@ -10,7 +10,7 @@ from fencepost.base.errors import StorageError
 from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.formatting import RECOVERING, RESTORING
-from fencepost.storage.directory.identity import DataDirectory
+from fencepost.storage.directory.identity import DataDirectory, read_identity
 
 from ..crashes import contents
 from ..saved import FILE, restore, save, with_folder
@@ -65,13 +65,8 @@ def in_the_middle_of_a_recovery(disk: SimDisk) -> None:
     open_directory(disk)
 
 
-def of_a_peer_that_came_back_as_another(disk: SimDisk) -> None:
-    directory = open_directory(disk)
-    try:
-        directory.remember_instance("n2", "aa")
-        directory.remember_instance("n2", "bb")
-    finally:
-        directory.close()
+def read_where_there_is_none(disk: SimDisk) -> None:
+    read_identity(disk, ROOT / "log")
 
 
 @pytest.mark.parametrize(
@@ -85,7 +80,7 @@ def of_a_peer_that_came_back_as_another(disk: SimDisk) -> None:
         (restored_over_data, "DIRECTORY_OCCUPIED", 2),
         (in_the_middle_of_a_restore, "DIRECTORY_UNFINISHED", 2),
         (in_the_middle_of_a_recovery, "DIRECTORY_UNFINISHED", 2),
-        (of_a_peer_that_came_back_as_another, "DIRECTORY_MISMATCH", 2),
+        (read_where_there_is_none, "DIRECTORY_MISMATCH", 2),
     ],
 )
 def test_error_code_names_the_problem(act: Callable[[SimDisk], None], code: str, exit_code: int) -> None:

@@ -109,3 +109,12 @@ def test_first_entry_overrides_the_origin_of_a_peer_and_disconnects():
     for origin in ("first", "second"):
         node.history.take_origin(origin)
     assert (node.hello_to("n2").origin, disconnects) == ("second", [False, True])
+
+
+def test_record_in_the_log_outweighs_a_peer_of_the_same_origin():
+    node = n1({"n3": "wrong"}, origin="first")
+    assert node.follow_record({name: f"instance-of-{name}" for name in MEMBERS.voters}) == ["n3"]
+    node.check_hello(hello("n3", origin="first", to_instance_id="another"))
+    assert not node.history.excluded
+    node.follow_record({"n1": "another"})
+    assert "the log records another data directory" in node.history.excluded
