@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeGuard, runtime_checkable
@@ -46,11 +47,19 @@ class Attempt(NamedTuple):
         """The command's metadata. It is not an item of the tuple."""
         return NO_METADATA
 
+    @property
+    def _start_by(self) -> float:
+        """The value of ``time.monotonic()`` at the command's deadline, after which its handler must not start."""
+        return math.inf
+
 
 class AttemptWithMetadata(CarriesMetadata, Attempt):
+    _start_by = math.inf
+
     @classmethod
-    def of(cls, fields: Iterable[Any], metadata: Mapping[str, str]) -> Attempt:
+    def of(cls, fields: Iterable[Any], metadata: Mapping[str, str], start_by: float = math.inf) -> Attempt:
         attempt = tuple.__new__(cls, fields)
+        attempt._start_by = start_by
         attempt.metadata = dict(metadata)  # A copy, because a resource must not be able to change replicated state.
         return attempt
 

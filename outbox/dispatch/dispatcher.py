@@ -229,14 +229,14 @@ class Dispatcher:
 
     def _start(self, commands: list[CommandRecord]) -> Batch:
         machine, term = self._context.machine, self._authority.token.term
-        batch = Batch(commands, [])
+        batch, now_ns = Batch(commands, []), self._cluster_time_ns()
         rows: list[Any] = []  # Plain tuples are encoded like named ones, and are faster to make.
         for each in commands:
             age_ns = 0
             # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
             if (each.attempt or each.term != term) and (doubt := may_have_been_applied(machine, each, term)):
                 batch.doubts[each.index], age_ns = doubt, self._age_ns(each)
-            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns))
+            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns, now_ns))
             rows.append((each.index, each.attempt + 1))
         # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
         # before its dispatch entry commits.

@@ -14,7 +14,8 @@ from ..common.ledger.query import Lookup
 from ..common.ledger.records import check_fence
 from ..common.outcomes import unknown_effect
 from .around import AroundHook
-from .runner import ClaimHook, Handler, HandlerRunner, Leader, PythonEffect
+from .handler import ClaimHook, Handler, PythonEffect
+from .runner import HandlerRunner, Leader
 
 __all__ = ["HORIZON_NS", "ClaimHook", "Handler", "PythonEffect", "PythonResource"]
 
@@ -52,10 +53,18 @@ class PythonResource(HandlerAdapter):
                 next_step="declare it fenced, if the target checks tokens, or remove the hook",
             )
         self.absence_is_final = bool(claim)
-        self._runner = HandlerRunner(name, effects, concurrency=concurrency, claim=claim, around=around, log=log)
+        self._runner = HandlerRunner(
+            name, effects, guarantee=guarantee, concurrency=concurrency, claim=claim, around=around, log=log
+        )
 
     def _overdue_call(self) -> str:
-        return self._runner.overdue
+        return self._runner.live.overdue()
+
+    def _runs_on_thread(self) -> bool:
+        return self._runner.live.runs_on_thread()
+
+    def _required_fields(self, effect: str) -> list[str]:
+        return self._runner.effects[effect]._required_fields()
 
     async def open(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
@@ -99,7 +108,7 @@ class PythonResource(HandlerAdapter):
         return earlier or await super()._attempt(token, holder, attempt)
 
     async def _call_handler(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
-        return await self._runner.execute(Leader(self._cluster_id, token, holder), attempt, self._timeout_s(attempt))
+        return await self._runner.finish(self._runner.begin(Leader(self._cluster_id, token, holder), attempt))
 
     async def _call_query(self, token: FencingToken, holder: str, attempt: Attempt) -> Lookup:
         if attempt.effect not in self.effects:

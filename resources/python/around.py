@@ -19,29 +19,17 @@ _SUPPRESSED = "an around hook suppressed an exception, so the outcome is unknown
 _this_thread = threading.local()
 
 
-def call_within(hooks: Sequence[AroundHook], function: Callable[..., Any], context: Any, *arguments: Any) -> Any:
-    """Call a synchronous function on the current thread, inside the hooks."""
-    _renew_django_connections()
-    try:
-        with ExitStack() as stack:
-            _enter(stack, hooks, context)
-            return function(context, *arguments)
-        raise RuntimeError(_SUPPRESSED)
-    finally:
-        _renew_django_connections()
-
-
-async def await_within(hooks: Sequence[AroundHook], context: Any, work: Awaitable[Any]) -> Any:
-    """Await ``work`` inside the hooks, and return its result."""
-    try:
-        with ExitStack() as stack:
-            _enter(stack, hooks, context)
-            whole = awaited(work)
-            return await (_with_django_thread(whole) if _uses_django() else whole)
-        raise RuntimeError(_SUPPRESSED)
-    finally:
-        if inspect.iscoroutine(work):
-            work.close()  # If a hook raised, the coroutine was never started.
+async def within(
+    hooks: Sequence[AroundHook], context: Any, work: Callable[[], Awaitable[Any]], *, on_thread: bool
+) -> Any:
+    """Await ``work()`` inside the hooks, and return its result. With ``on_thread``, nothing suspends."""
+    with ExitStack() as stack:
+        if on_thread and _uses_django():
+            _renew_django_connections()
+            stack.callback(_renew_django_connections)
+        _enter(stack, hooks, context)
+        return await (work() if on_thread else with_django_thread(work()))
+    raise RuntimeError(_SUPPRESSED)
 
 
 async def awaited(work: Awaitable[Any]) -> Any:
@@ -78,20 +66,20 @@ class _KeptConnections(set[Any]):
 
 def _renew_django_connections() -> None:
     """Close this thread's broken or expired connections, as Django does before and after each request."""
-    if _uses_django():
-        # Ignore a failure to close a connection, because it must not change the attempt's outcome.
-        with suppress(Exception):
-            db = sys.modules["django.db"]
-            db.close_old_connections()
-            vars(_this_thread).setdefault("kept", _KeptConnections()).update(db.connections.all(initialized_only=True))
+    with suppress(Exception):  # A failure to close a connection must not change the attempt's outcome.
+        db = sys.modules["django.db"]
+        db.close_old_connections()
+        vars(_this_thread).setdefault("kept", _KeptConnections()).update(db.connections.all(initialized_only=True))
 
 
-async def _with_django_thread(work: Awaitable[Any]) -> Any:
+async def with_django_thread(work: Awaitable[Any]) -> Any:
     """Await ``work`` with its own thread for Django's ORM, as Django does for an ASGI request.
 
     That thread's database connections are closed afterwards.
     """
-    from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+    if not _uses_django():
+        return await work
+    from asgiref.sync import ThreadSensitiveContext, sync_to_async
     from django.db import connections
 
     scope: Any = ThreadSensitiveContext()
@@ -105,9 +93,18 @@ async def _with_django_thread(work: Awaitable[Any]) -> Any:
     finally:
         if not abandoned:
             try:
-                # The thread is started on demand, so a call that has not used the ORM has none.
-                if SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor:
+                if _has_django_thread():
                     with suppress(Exception):  # Cancellation is not suppressed.
                         await sync_to_async(connections.close_all)()
             finally:
                 await scope.__aexit__(None, None, None)
+
+
+def _has_django_thread() -> bool:
+    """The thread is started on demand, so a call that has not used the ORM has none. In doubt, it has one."""
+    from asgiref.sync import SyncToAsync
+
+    try:
+        return SyncToAsync.thread_sensitive_context.get() in SyncToAsync.context_to_thread_executor
+    except (AttributeError, LookupError, TypeError):  # asgiref does not document these names.
+        return True

@@ -1,203 +1,292 @@
-"""Makes one call of a user's function, and converts whatever it raises to an ordinary, printable exception."""
+"""One call of a user's function, from the wait for a thread until the function has really ended.
+
+The steps are written once, as a coroutine. For an async function it runs as a task. For a plain one it never suspends,
+and runs on a thread. Either way it has context variables of its own, so nothing that it activates reaches another call.
+
+A thread cannot be stopped, so a call may be answered before it ends. That is safe because an interrupted call enters no
+further phase. If the answer says that the function has not started, or the commit has not begun, it never will.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import math
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
-from typing import Any
+from contextlib import closing
+from typing import Any, NamedTuple, Protocol
 
-from ...base.errors import ConfigurationError, FenceError
-from ...outbox.handlers import Permanent, Retryable
-from .around import AroundHook, await_within, call_within
+from ...base.errors import FenceError
+from ...base.mailbox import Mailbox
+from ...outbox.resource import AttemptOutcome
+from .around import AroundHook, awaited, with_django_thread, within
+from .endings import CallEnd, Interrupted, NotStarted, Phase, printable
+from .handler import HandlerRecord, check_result
 
-OVERDUE_S = 5.0
-"""How long an async function may take to clean up after its timeout, before it counts as stuck."""
+LOOP_POLL_S = 0.5
+"""How often a thread that waits for the event loop checks that the loop still runs."""
 
-
-class HandlerCrashed(Exception):
-    """The user's function raised an unexpected exception, so the effect may or may not have been applied.
-
-    The original exception is in ``__cause__``.
-    """
-
-
-class Interrupted(Exception):
-    """The call timed out, or its leader was deposed."""
+_tasks: set[asyncio.Task[Any]] = set()
+"""asyncio keeps only weak references to tasks."""
 
 
-class TooLate(Exception):
-    """The function was not called, because the time for starting it had passed."""
+class TransactionStep(Protocol):
+    """The transaction of one attempt."""
+
+    async def run(self, call: Call) -> AttemptOutcome:
+        """Open it, await ``call.invoke(connection)``, advance to ``COMMITTING``, and commit. Runs inside the hooks."""
+
+    async def settle(self, end: CallEnd, ordinary: AttemptOutcome) -> AttemptOutcome:
+        """After a failed call, find the outcome. ``ordinary`` is what it would be without a transaction."""
 
 
-class HandlerCall:
-    """One call of a user's function. An async function runs on the current loop, and any other on a thread.
+class StartBy(NamedTuple):
+    """The value of ``time.monotonic()`` after which a function must not start, and the reason."""
 
-    The timeout runs from the creation of this object. The function does not start after ``start_by``, which is a value
-    of ``time.monotonic()``.
+    time: float
+    why: str
+
+
+ANY_TIME = StartBy(math.inf, "")
+
+
+class Call:
+    """Create it on the mailbox's loop, :meth:`start` it, and await :meth:`answer`.
+
+    ``cleanup_s`` is how long the answer waits for a cancelled async function; by default, until that has ended.
+    ``on_end`` is called on any thread when the call has really ended, while an exception still has its traceback.
     """
 
     def __init__(
         self,
-        function: Callable[..., Any],
-        *arguments: Any,
+        handler: HandlerRecord,
+        context: Any,
+        payload: bytes = b"",
+        *,
+        mailbox: Mailbox,
+        threads: ThreadPoolExecutor,
         timeout_s: float,
-        around: Sequence[AroundHook] = (),
-        start_by: float = math.inf,
+        start_by: StartBy = ANY_TIME,
+        hooks: Sequence[AroundHook] = (),
+        transaction: TransactionStep | None = None,
+        cleanup_s: float | None = None,
+        on_end: Callable[[Call, CallEnd], None] = lambda call, end: None,
     ) -> None:
-        self._around = around
-        self.function = function
-        self._arguments = arguments
-        self.context = arguments[0]
-        self._timeout_s, self._start_by = timeout_s, start_by
-        self._loop = asyncio.get_running_loop()
-        self._ends = self._loop.time() + timeout_s
-        self._timeout: asyncio.Timeout | None = None
-        self._revoked = False
-        self._submitting = threading.Lock()
-        self.thread: Future[Any] | None = None
-        """The future of a function that runs on a thread. The function may still be running after :meth:`run` ends.
-
-        The future is cancelled if the function never started.
-        """
-
-    def submit(self, threads: ThreadPoolExecutor) -> None:
-        """Hand a plain function to the threads. For any function, :meth:`run` must follow.
-
-        Raises RuntimeError if no thread can be started. The function is then never called.
-        """
-        if not inspect.iscoroutinefunction(self.function):
-            with self._submitting:
-                self.thread = threads.submit(self._on_thread)
+        self.context = context
+        self.transaction = transaction
+        self.threads = None if handler.on_loop else threads
+        self.deadline = time.monotonic() + timeout_s
+        self._handler, self._payload, self._hooks, self._start_by = handler, payload, hooks, start_by
+        self._mailbox, self._cleanup_s, self._on_end = mailbox, cleanup_s, on_end
+        self._answered = asyncio.Event()
+        self._end: CallEnd | None = None
+        self._timer = mailbox.loop.call_later(timeout_s, self._time_out, timeout_s)
+        self._thread: Future[CallEnd] | None = None
+        self._task: asyncio.Task[CallEnd] | None = None
+        self._lock = threading.Lock()
+        """Orders the changes of the next two attributes, which the loop and the thread share."""
+        self.phase = Phase.QUEUED
+        self.interruption = ""
+        """Why the call was interrupted, if it was."""
 
     @property
-    def has_returned(self) -> bool:
-        """Whether the function has returned its result on a thread, so that :meth:`run` need not wait."""
-        thread = self.thread
-        if thread is None or not thread.done() or thread.cancelled() or thread.exception() is not None:
-            return False
-        return not inspect.isawaitable(thread.result())
+    def is_answered(self) -> bool:
+        return self._end is not None
 
     @property
-    def is_overdue(self) -> bool:
-        """Whether the timeout should have ended :meth:`run` a while ago. Readable from any thread."""
-        return self._loop.time() > self._ends + OVERDUE_S
+    def is_cancellable(self) -> bool:
+        return self._task is not None or self.phase is Phase.QUEUED
 
-    async def run(self) -> Any:
-        """Return the function's result.
+    # -- on the event loop --------------------------------------------------------------------------
 
-        Raises :class:`Interrupted`, :class:`TooLate`, :class:`HandlerCrashed`, or the function's own Retryable,
-        Permanent or FenceError.
-        """
-        if self.thread is not None and self.has_returned:
-            return self.thread.result()
+    def start(self) -> None:
+        if self.threads is None:
+            self._create_task(self._steps).add_done_callback(self._ended)
+            return
+        with self._lock:
+            try:
+                self._thread = self.threads.submit(contextvars.Context().run, self._on_thread)
+            except RuntimeError as error:
+                # A pool that cannot start a thread raises, but leaves the work in its queue for another thread.
+                self.interruption = f"the process has no thread for the handler: {error}"
+        if self._thread is None:
+            self._finish(CallEnd(self.phase, error=NotStarted(self.interruption)))
+        else:
+            self._thread.add_done_callback(self._ended)
+
+    async def answer(self) -> CallEnd:
+        """Wait until the call has ended or is given up. Cancelling this interrupts the call, and lets it clean up."""
         try:
-            async with asyncio.timeout_at(self._ends) as self._timeout:
-                result = self._on_loop() if self.thread is None else await asyncio.wrap_future(self.thread)
-                # A plain function may also return a coroutine (functools.partial, an object with __call__).
-                if inspect.isawaitable(result):
-                    return await _guarded(await_within(self._around, self.context, result))
-                return result
-        except TimeoutError:
-            why = "its leader was deposed" if self._revoked else f"no answer within {self._timeout_s:g} s"
-            raise Interrupted(why) from None
-        finally:
-            self._timeout = None
-            if self.thread is not None:
-                self.thread.cancel()
+            await self._answered.wait()
+        except asyncio.CancelledError:
+            if self._task is None or not self._task.cancelling():  # A program may cancel all tasks of its loop.
+                self.interrupt("it was cancelled")
+            await self._answered.wait()
+            raise
+        assert self._end is not None
+        return self._end
 
-    def revoke(self) -> None:
-        """Cancel the call, unless it runs on a thread. A thread cannot be stopped, and its result is still used."""
-        thread = self.thread
-        if thread is not None and (thread.running() or thread.done()):
-            returned = thread.done() and not thread.cancelled() and thread.exception() is None
-            if not (returned and inspect.isawaitable(thread.result())):
+    def interrupt(self, why: str) -> None:
+        """Only the first interruption counts, because a second cancellation would cut a ``finally`` block short."""
+        with self._lock:
+            if self.interruption or self.phase is Phase.ENDED:
                 return
-        if self._timeout is not None and not self._timeout.expired():
-            self._revoked = True
-            self._timeout.reschedule(0)
+            self.interruption = why
+            end, task, thread = self._interrupted(), self._task, self._thread
+        if task is not None and task.cancel():
+            if self._cleanup_s is not None:
+                self._timer.cancel()
+                self._timer = self._mailbox.loop.call_later(self._cleanup_s, self._answer, end)
+        elif thread is not None:
+            self._answer(end)
+            thread.cancel()
 
-    def _start(self, *arguments: Any) -> Any:
-        # This is the last step before the function, after the wait for a thread and after the around hooks.
-        if time.monotonic() > self._start_by:
-            raise TooLate
-        return called(self.function, *arguments)
+    def _time_out(self, timeout_s: float) -> None:
+        self.interrupt(f"no answer within {timeout_s:g} s")
 
-    async def _on_loop(self) -> Any:
-        return await self._start(*self._arguments)
+    def _answer(self, end: CallEnd) -> None:
+        if self._end is None:
+            self._end = end
+            self._timer.cancel()
+            self._answered.set()
 
-    def _on_thread(self) -> Any:
-        with self._submitting:
-            if self.thread is None:  # A pool that fails to start a thread raises, but leaves the work in its queue.
-                return None
+    def _create_task(self, work: Callable[[], Awaitable[Any]]) -> asyncio.Task[CallEnd]:
+        task = self._task = self._mailbox.loop.create_task(self._caught(work))
+        _tasks.add(task)
+        task.add_done_callback(_tasks.discard)
+        return task
+
+    # -- where the function runs --------------------------------------------------------------------
+
+    def advance(self, phase: Phase) -> None:
+        """Enter a phase. Raises :class:`Interrupted` or :class:`NotStarted` if the call must not go on."""
+        with self._lock:
+            if self.interruption:
+                raise Interrupted(self.interruption)
+            if phase <= Phase.RUNNING and time.monotonic() > self._start_by.time:
+                raise NotStarted(self._start_by.why)
+            self.phase = phase
+
+    async def invoke(self, *arguments: Any) -> Any:
+        """Decode the payload, and call the function with ``arguments`` after it."""
+        if self._handler.decode is not None:
+            self.advance(Phase.DECODING)
+            arguments = self._handler.decode(self._payload), *arguments
+        self.advance(Phase.RUNNING)
+        result = self._handler.function(self.context, *arguments)
+        if inspect.isawaitable(result):
+            # A blocking driver's connection must stay on its thread.
+            result = self._await_on_loop(result) if self.threads and not self.transaction else await awaited(result)
+        check_result(result)
+        return result
+
+    def encode(self, result: Any) -> Any:
+        return self._handler.encode(self.context, result)
+
+    def _on_thread(self) -> CallEnd:
+        end: CallEnd = run_blocking(self._caught(self._steps))
+        return end
+
+    async def _steps(self) -> Any:
+        self.advance(Phase.QUEUED)
+        return await within(self._hooks, self.context, self._within_hooks, on_thread=self.threads is not None)
+
+    async def _within_hooks(self) -> Any:
+        if self.transaction is None:
+            return self.encode(await self.invoke())
+        self.advance(Phase.OPENING)
+        return await self.transaction.run(self)
+
+    async def _caught(self, work: Callable[[], Awaitable[Any]]) -> CallEnd:
+        """Return any exception as a value. If a task raised ``SystemExit``, that would stop the event loop."""
         try:
-            return call_within(self._around, self._start, *self._arguments)
-        except BaseException as error:  # convert it here, since a future cannot carry StopIteration or CancelledError
-            _reraise(error)
+            value = await work()
+        except BaseException as error:
+            cancelled = isinstance(error, asyncio.CancelledError) and self.interruption
+            return self._interrupted() if cancelled else CallEnd(self.phase, error=error)
+        return CallEnd(self.phase, value)
+
+    def _await_on_loop(self, work: Awaitable[Any]) -> Any:
+        """A plain decorator has returned its async function's coroutine. The hooks stay open on this thread."""
+        done, loop = threading.Event(), self._mailbox.loop
+
+        def ended(_: object) -> None:
+            if inspect.iscoroutine(work):
+                work.close()  # It may have been cancelled before it started.
+            done.set()
+
+        def start() -> None:
+            task = self._create_task(lambda: with_django_thread(awaited(work)))
+            task.add_done_callback(ended)
+            if self.interruption:
+                task.cancel()
+
+        loop.call_soon_threadsafe(start)
+        while not done.wait(LOOP_POLL_S):
+            if not loop.is_running():
+                raise asyncio.CancelledError("its event loop has stopped")
+        assert self._task is not None
+        end = self._end_of(self._task)
+        if end.error is not None:
+            # A hook that translates exceptions must see a timeout as it would around an undecorated function.
+            raise asyncio.CancelledError if isinstance(end.error, Interrupted) else end.error
+        return end.value
+
+    # -- on either ----------------------------------------------------------------------------------
+
+    def _interrupted(self) -> CallEnd:
+        return CallEnd(self.phase, error=Interrupted(self.interruption or "it was cancelled"))
+
+    def _end_of(self, work: Future[CallEnd] | asyncio.Task[CallEnd]) -> CallEnd:
+        return self._interrupted() if work.cancelled() else work.result()
+
+    def _ended(self, work: Future[CallEnd] | asyncio.Task[CallEnd]) -> None:
+        self._finish(self._end_of(work))
+
+    def _finish(self, end: CallEnd) -> None:
+        with self._lock:
+            self.phase, self._thread = Phase.ENDED, None
+        try:
+            self._on_end(self, end)
+        finally:
+            if end.error is not None:
+                _detach(end.error)
+            if self.threads is None:
+                self._answer(end)
+            else:
+                self._mailbox.post(self._answer, end)
 
 
-def check_callable(handler: Callable[..., Any]) -> None:
-    """Raise :class:`ConfigurationError` for a generator, whose command would succeed although none of its code ran."""
-    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise ConfigurationError(f"the handler {handler!r} is a generator", next_step="use return instead of yield")
+def run_blocking(work: Coroutine[Any, Any, Any]) -> Any:
+    """Run a coroutine without an event loop. Wherever it tries to suspend, it gets a TypeError."""
+    with closing(work):
+        try:
+            work.send(None)
+            while True:
+                work.throw(
+                    TypeError("a handler that awaits must be defined with async def, and needs an asyncio driver")
+                )
+        except StopIteration as stop:
+            return stop.value
 
 
-def called(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a handler. Only its result shows whether a decorator has run a generator, or has just passed it on."""
-    result = function(*arguments)
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        check_callable(inspect.unwrap(function))
-    return result
+def _detach(error: BaseException) -> None:
+    """Drop the tracebacks of an exception and of its causes.
 
-
-async def wait_for_threads(threads: Sequence[Future[Any]], timeout_s: float) -> None:
-    """Wait until all are done, or for ``timeout_s``. The event loop is woken once, and not once for each thread."""
-    loop, left, all_done = asyncio.get_running_loop(), set(threads), asyncio.Event()
-
-    def done(thread: Future[Any]) -> None:
-        left.discard(thread)
-        if not left:
-            with suppress(RuntimeError):  # The loop has closed.
-                loop.call_soon_threadsafe(all_done.set)
-
-    for thread in threads:
-        thread.add_done_callback(done)
-    if left:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await all_done.wait()
-
-
-async def _guarded(work: Any) -> Any:
-    task = asyncio.current_task()
-    assert task is not None
-    try:
-        return await work
-    except BaseException as error:
-        cancelled = isinstance(error, asyncio.CancelledError) and task.cancelling()
-        if cancelled or asyncio.current_task(task.get_loop()) is not task:
-            raise  # this task is being cancelled or garbage-collected
-        _reraise(error)
-
-
-def _reraise(error: BaseException) -> None:
-    if isinstance(error, TooLate):
-        raise error
-    if isinstance(error, Retryable | Permanent | FenceError):
-        # The message may be an exception, as in `raise Permanent(caught)`.
+    They hold the function's local variables, often in a cycle that only a rare full garbage collection would free.
+    """
+    if isinstance(error, FenceError):  # It may be raised again, and its message may be any object.
         error.message = printable(getattr(error, "message", error))
-        raise error
-    raise HandlerCrashed(f"{type(error).__name__}: {printable(error)}") from error
-
-
-def printable(value: object) -> str:
-    """``str(value)``, even if that raises."""
-    try:
-        return str(value)
-    except BaseException:
-        return f"<unprintable {type(value).__name__}>"
+    pending: list[BaseException | None] = [error]
+    for each in pending:
+        if each is not None and each.__traceback__ is not None:
+            each.with_traceback(None)
+            pending += (
+                each.__cause__,
+                each.__context__,
+                *(each.exceptions if isinstance(each, BaseExceptionGroup) else ()),
+            )

@@ -3,38 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
-import inspect
-import math
 import time
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, NamedTuple
 
-from ...base import values
 from ...base.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
+from ...base.mailbox import Mailbox
 from ...base.token import FencingToken
+from ...outbox import failures
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent, Retryable
-from ...outbox.resource import Attempt, AttemptOutcome, Found
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee
 from ..common.errors import unavailable
-from ..common.handlers import TIMEOUT_NS
+from ..common.handlers import CLAIM_TIMEOUT_S
 from ..common.ledger.query import Lookup
-from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
+from ..common.outcomes import replayed, succeeded, unknown, waits
 from .around import AroundHook
-from .call import HandlerCall, HandlerCrashed, Interrupted, TooLate, check_callable, printable
-
-Handler = Callable[[EffectContext, Any], Any]
-"""``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
-JSON-serialisable.
-
-A query takes the same arguments and is read-only. It returns None if unknown, False if not applied, or the result.
-"""
-
-ClaimHook = Callable[[ClaimContext], Any]
-"""``claim(context)``, plain or async. It durably raises the target's fence to the token, or raises ``StaleLeader``,
-``DuplicateGeneration`` or ``WrongCluster``. Its result is ignored."""
+from .call import ANY_TIME, Call, StartBy, TransactionStep
+from .endings import CallEnd, Interrupted, NotStarted, Phase, described, outcome_of, refusal_in
+from .handler import ClaimHook, HandlerRecord, PythonEffect, check_callable, is_async, load_handler
+from .live_calls import CallKey, LiveCalls
 
 OVERRUN_POLL_S = 0.02
 """How often a retry checks whether the handler of an earlier attempt has returned.
@@ -44,18 +35,9 @@ Polling is used because each retry would leak a callback if the handler's thread
 
 OVERRUNS_KEPT = 1024
 
-TOO_LATE = waits("the worker did not start the handler, because the call had waited for half of its timeout")
+PAST_DEADLINE = "its deadline passed before its handler could start"
 
 _log = get_logger("fencepost.resources.python.adapter")
-
-
-@dataclass(frozen=True, slots=True)
-class PythonEffect:
-    """``handler`` and ``query`` are ``"module:function"`` or the function itself; ``timeout_ns`` bounds one call."""
-
-    handler: str | Handler
-    timeout_ns: int = TIMEOUT_NS
-    query: str | Handler = ""
 
 
 class Leader(NamedTuple):
@@ -69,14 +51,17 @@ class Leader(NamedTuple):
 class HandlerRunner:
     """Calls one resource's handlers, without checking tokens.
 
-    Async functions run on the caller's event loop, and synchronous functions on ``concurrency`` threads.
+    Async functions run on the caller's event loop, and plain functions on ``concurrency`` threads.
     """
+
+    cleanup_s: float | None = None
 
     def __init__(
         self,
         name: str,
         effects: Mapping[str, PythonEffect],
         *,
+        guarantee: Guarantee,
         concurrency: int,
         claim: str | ClaimHook = "",
         around: Sequence[str | AroundHook] = (),
@@ -85,34 +70,32 @@ class HandlerRunner:
         self.name = name
         self.effects = dict(effects)
         self.has_claim_hook = bool(claim)
+        self.live = LiveCalls()
+        self._guarantee = guarantee
         self._concurrency = concurrency
         self._named_claim, self._named_around = claim, around
         self._log = _log if log is None else log
-        self._claim: ClaimHook | None = None
+        self._claim: HandlerRecord | None = None
         self._around: list[AroundHook] = []
-        self._handlers: dict[str, Handler] = {}
-        self._queries: dict[str, Handler] = {}
+        self._handlers: dict[str, HandlerRecord] = {}
+        self._queries: dict[str, HandlerRecord] = {}
         self._threads: ThreadPoolExecutor | None = None
-        self._calls: dict[HandlerCall, FencingToken] = {}
-        self._on_threads: dict[str, Future[Any]] = {}
-        """The synchronous handlers and queries that are still running, by operation id. They may outlive their call."""
-        self._overruns: dict[tuple[str, str, int], Future[Any]] = {}
-        """The synchronous handlers that were still running when their attempt ended.
-
-        The key is the cluster, operation id and log index. The command's next attempt uses the handler's result.
-        """
-        self._hung: set[Future[Any]] = set()
-        """The functions that still occupy one of the threads after their call has ended."""
+        self._mailbox: Mailbox | None = None
+        self._late_results: OrderedDict[tuple[str, str, int], bytes] = OrderedDict()
+        """What handlers returned after their timeout, for the next attempt: by cluster, operation id and log index."""
 
     def load(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
         for effect, each in self.effects.items():
-            self._handlers[effect] = self._function(f", effect {effect!r}: handler", each.handler)
-            check_callable(self._handlers[effect])
+            handler = self._function(f", effect {effect!r}: handler", each.handler)
+            check_callable(handler)
+            self._handlers[effect] = each._record(handler)
             if each.query:
-                self._queries[effect] = self._function(f", effect {effect!r}: query", each.query)
+                query = self._function(f", effect {effect!r}: query", each.query)
+                self._queries[effect] = each._record(query, is_query=True)
         if self._named_claim:
-            self._claim = self._function(": claim hook", self._named_claim)
+            claim = self._function(": claim hook", self._named_claim)
+            self._claim = HandlerRecord(claim, is_async(claim), CLAIM_TIMEOUT_S)
         self._around = [self._function(": around hook", each) for each in self._named_around]
 
     def start(self) -> ThreadPoolExecutor:
@@ -128,7 +111,7 @@ class HandlerRunner:
 
     def take_over(self, previous: HandlerRunner) -> None:
         """Inherit the handlers that still run after their attempt timed out, so that retries wait for them."""
-        self._on_threads, self._overruns = previous._on_threads, previous._overruns
+        self.live, self._late_results = previous.live, previous._late_results
 
     def open_threads(self) -> ThreadPoolExecutor:
         """Return the thread pool. Raises :class:`ResourceUnavailable` unless the runner has been started."""
@@ -139,42 +122,25 @@ class HandlerRunner:
     @property
     def hung(self) -> str:
         """Says so if every thread is in a function whose call has timed out. Otherwise it is empty."""
-        if len(self._hung) < self._concurrency:
+        if self.live.hung_on(self._threads) < self._concurrency:
             return ""
         return f"all {self._concurrency} threads of resource {self.name!r} hang in handlers that have timed out"
 
-    @property
-    def overdue(self) -> str:
-        """The operation id of a call that its timeout has not ended, if any. Readable from any thread."""
-        return next((call.context.operation_id for call in self._calls.copy() if call.is_overdue), "")
+    def needs_thread(self, effect: str) -> bool:
+        return not self._handlers[effect].on_loop
 
     def cancel(self, token: FencingToken) -> None:
-        """Cancel the async handlers that run under ``token`` or a lower one."""
-        for call, own in self._calls.items():
-            if own <= token:
-                call.revoke()
+        """Cancel the handlers of ``token`` or a lower one. Those on threads go on, and their results are still used."""
+        for call in self.live.handlers():
+            if call.context.token <= token and call.is_cancellable:
+                call.interrupt("its leader was deposed")
 
-    async def claim(self, leader: Leader, timeout_s: float) -> None:
-        """Call the claim hook. Its exceptions, other than :class:`FenceError`, become :class:`ResourceUnavailable`."""
-        if self._threads is None or self._claim is None:
-            raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
-        log = self._log.bind(resource=self.name, token=str(leader.token))
-        context = ClaimContext(leader.token, leader.holder, leader.cluster_id, time.monotonic() + timeout_s, log)
-        try:
-            await self._run(self._submit(self._claim, context, timeout_s=timeout_s))
-        except FenceError:
-            raise
-        except Exception as error:
-            raise ResourceUnavailable(
-                f"resource {self.name!r}: its claim hook raised {_described(error)}",
-                next_step="none needed if the target is down: the hook is retried",
-                outcome=Outcome.UNKNOWN,
-            ) from error
+    # -- handlers -----------------------------------------------------------------------------------
 
     def has_earlier_call(self, leader: Leader, attempt: Attempt) -> bool:
         """False if :meth:`earlier_outcome` would return None at once."""
-        key = leader.cluster_id, attempt.operation_id, attempt.index
-        return attempt.operation_id in self._on_threads or key in self._overruns
+        running = self.live.occupies_thread(CallKey("handler", attempt.operation_id))
+        return running or (leader.cluster_id, attempt.operation_id, attempt.index) in self._late_results
 
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
         """The outcome that an earlier call of the handler gives this attempt, or None if the handler must be called.
@@ -183,111 +149,137 @@ class HandlerRunner:
         that two calls for one command never overlap.
         """
         deadline = time.monotonic() + timeout_s
-        while attempt.operation_id in self._on_threads:
+        while self.live.occupies_thread(CallKey("handler", attempt.operation_id)):
             if time.monotonic() >= deadline:
                 return unknown("an earlier attempt's handler is still running")
             await asyncio.sleep(OVERRUN_POLL_S)
-        late = self._overruns.pop((leader.cluster_id, attempt.operation_id, attempt.index), None)
-        if late and late.done() and late.exception() is None and not inspect.isawaitable(late.result()):
-            return replayed(self._encode(self._context(leader, attempt, timeout_s), late.result()))
-        return None
-
-    async def execute(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome:
-        """Call the handler and return the attempt's outcome. A :class:`FenceError` from the handler is passed on."""
-        call = self.begin(leader, attempt, timeout_s)
-        return await self.finish(leader, attempt, call) if isinstance(call, HandlerCall) else call
+        late = self._late_results.pop((leader.cluster_id, attempt.operation_id, attempt.index), None)
+        return None if late is None else replayed(late)
 
     def begin(
-        self, leader: Leader, attempt: Attempt, timeout_s: float, start_by: float = math.inf
-    ) -> HandlerCall | AttemptOutcome:
-        """The first half of :meth:`execute`. Returns the call for :meth:`finish`, or the outcome if none is made."""
-        try:
-            payload = _decode(attempt.payload)
-        except values.InvalidValue as error:
-            return failed(f"payload: {error}")
-        context, handler = self._context(leader, attempt, timeout_s), self._handler(leader, attempt)
-        try:
-            call = self._submit(handler, context, payload, timeout_s=timeout_s, start_by=start_by)
-        except RuntimeError as error:
-            return waits(f"the process has no thread for the handler: {error}")
-        self._track(attempt.operation_id, call.thread)
-        return call
+        self, leader: Leader, attempt: Attempt, timeout_s: float | None = None, start_by: StartBy = ANY_TIME
+    ) -> Call:
+        """Start the handler's call, to be passed to :meth:`finish`. A worker's leader may replace the timeout."""
+        handler = self._handlers[attempt.effect]
+        timeout_s = handler.timeout_s if timeout_s is None else timeout_s
+        if attempt._start_by < start_by.time:
+            start_by = StartBy(attempt._start_by, PAST_DEADLINE)
+        key, context = CallKey("handler", attempt.operation_id), self._context(leader, attempt, timeout_s)
+        return self._call(
+            key, handler, context, timeout_s, attempt.payload, start_by, self._transaction(leader, attempt)
+        )
 
-    async def finish(self, leader: Leader, attempt: Attempt, call: HandlerCall) -> AttemptOutcome:
-        """The second half of :meth:`execute`."""
-        context = call.context
-        self._calls[call] = leader.token
-        try:
-            result = await self._run(call)
-        except TooLate:
-            return TOO_LATE
-        except Retryable as error:
-            return again(error.message)._replace(pause_ns=int(getattr(error, "after_s", 0) * 1e9))
-        except Permanent as error:
-            return failed(error.message, final=error.final is True)
-        except (Interrupted, HandlerCrashed) as error:
-            if call.thread is not None and call.thread.cancelled():
-                return waits(self.hung or f"all {self._concurrency} threads of the resource are busy")
-            # The effect may have been applied. Depending on the resource's guarantee, the dispatcher retries the
-            # command or puts it in doubt.
-            if isinstance(error, HandlerCrashed):
-                context.log.warning("handler raised", exc_info=error.__cause__)
-            elif call.thread is not None:
-                self._overruns[leader.cluster_id, attempt.operation_id, attempt.index] = call.thread
-                if len(self._overruns) > OVERRUNS_KEPT:
-                    del self._overruns[next(iter(self._overruns))]
-            return unknown(str(error))
-        finally:
-            del self._calls[call]
-        return succeeded(self._encode(context, result))
+    async def finish(self, call: Call) -> AttemptOutcome:
+        """Wait for the attempt's outcome. Raises :class:`FenceError` if the resource has refused the leader's token."""
+        end = await self._answer(call)
+        if end.error is None:
+            return end.value if call.transaction else succeeded(end.value)
+        outcome = outcome_of(end.phase, end.error, self._guarantee)
+        if call.threads and end.phase is Phase.QUEUED and isinstance(end.error, Interrupted):
+            outcome = waits(self.hung or f"all {self._concurrency} threads of the resource are busy")
+        if call.transaction:
+            # The ledger is this resource's fence. It is asked, whatever the handler has raised.
+            ordinary = unknown(described(outcome)) if isinstance(outcome, FenceError) else outcome
+            return await call.transaction.settle(end, ordinary)
+        if isinstance(outcome, FenceError):
+            raise outcome
+        return outcome
+
+    def _transaction(self, leader: Leader, attempt: Attempt) -> TransactionStep | None:
+        return None
+
+    # -- queries and claims -------------------------------------------------------------------------
 
     async def query(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Lookup:
-        """Call the effect's query, if it has one. Of its exceptions, only a :class:`FenceError` is passed on."""
-        query = self._queries.get(attempt.effect)
+        """Call the effect's query, if it has one. Raises :class:`FenceError` as :meth:`finish` does."""
+        query, key = self._queries.get(attempt.effect), CallKey("query", attempt.operation_id)
         if query is None or self._threads is None:
             return Lookup()
         # A failed query is repeated, so one that hangs would otherwise take all threads in the end.
-        if (key := f"query\n{attempt.operation_id}") in self._on_threads:
+        if self.live.occupies_thread(key):
             return Lookup(error="an earlier query is still running")
         context = self._context(leader, attempt, timeout_s)
-        try:
-            call = self._submit(query, context, _decode(attempt.payload), timeout_s=timeout_s)
-            self._track(key, call.thread)
-            answer = await self._run(call)
-        except FenceError:
-            raise
-        except Exception as error:
-            context.log.warning("query_raised", exc_info=error)
-            return Lookup(error=_described(error))
-        if answer is None or answer is False:
-            return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
-        return Lookup(Found.APPLIED, self._encode(context, answer))
+        end = await self._answer(self._call(key, query, context, timeout_s, attempt.payload))
+        if isinstance(end.error, Interrupted):
+            context.log.warning("query_raised", error=str(end.error))
+        lookup: Lookup = end.value if end.error is None else Lookup(error=self._unless_refused(end.error))
+        return lookup
 
-    def _handler(self, leader: Leader, attempt: Attempt) -> Handler:
-        return self._handlers[attempt.effect]
+    async def claim(self, leader: Leader, timeout_s: float) -> None:
+        """Call the claim hook. Its exceptions, other than :class:`FenceError`, become :class:`ResourceUnavailable`."""
+        if self._threads is None or self._claim is None:
+            raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
+        log = self._log.bind(resource=self.name, token=str(leader.token))
+        context = ClaimContext(leader.token, leader.holder, leader.cluster_id, time.monotonic() + timeout_s, log)
+        end = await self._answer(self._call(CallKey("claim"), self._claim, context, timeout_s))
+        if end.error is not None:
+            raise ResourceUnavailable(
+                f"resource {self.name!r}: its claim hook raised {self._unless_refused(end.error)}",
+                next_step="none needed if the target is down: the hook is retried",
+                outcome=Outcome.UNKNOWN,
+            ) from end.error
 
-    def _submit(
-        self, function: Callable[..., Any], *arguments: Any, timeout_s: float, start_by: float = math.inf
-    ) -> HandlerCall:
-        call = HandlerCall(function, *arguments, timeout_s=timeout_s, around=self._around, start_by=start_by)
-        call.submit(self.open_threads())
+    def _unless_refused(self, error: BaseException) -> str:
+        """Describe the error, or raise it if it is the resource's refusal of the token."""
+        if refusal_in(error, self._guarantee):
+            raise error
+        return f"TimeoutError: {error}" if isinstance(error, Interrupted) else described(error)
+
+    # -- any call -----------------------------------------------------------------------------------
+
+    def _call(
+        self,
+        key: CallKey,
+        handler: HandlerRecord,
+        context: EffectContext | ClaimContext,
+        timeout_s: float,
+        payload: bytes = b"",
+        start_by: StartBy = ANY_TIME,
+        transaction: TransactionStep | None = None,
+    ) -> Call:
+        loop, mailbox = asyncio.get_running_loop(), self._mailbox
+        if mailbox is None or mailbox.loop is not loop:  # A worker may be mounted in several servers.
+            mailbox = self._mailbox = Mailbox(loop)
+        call = Call(
+            handler,
+            context,
+            payload,
+            mailbox=mailbox,
+            threads=self.open_threads(),
+            timeout_s=timeout_s,
+            start_by=start_by,
+            hooks=self._around,
+            transaction=transaction,
+            cleanup_s=self.cleanup_s,
+            on_end=partial(self._ended, key),
+        )
+        self.live.add(key, call)
+        call.start()
         return call
 
-    async def _run(self, call: HandlerCall) -> Any:
-        try:
-            return await call.run()
-        finally:
-            if call.thread is not None and not call.thread.done():
-                self._hung.add(call.thread)
-                call.thread.add_done_callback(self._hung.discard)
-                if self.hung:
-                    step = "give the handlers' own requests a timeout; restart the process if they never return"
-                    self._log.error("threads_hung", resource=self.name, threads=self._concurrency, next_step=step)
+    async def _answer(self, call: Call) -> CallEnd:
+        end = await call.answer()
+        if call.phase is not Phase.ENDED and self.hung:
+            step = "give the handlers' own requests a timeout; restart the process if they never return"
+            self._log.error("threads_hung", resource=self.name, threads=self._concurrency, next_step=step)
+        return end
 
-    def _track(self, key: str, thread: Future[Any] | None) -> None:
-        if thread is not None:
-            self._on_threads[key] = thread
-            thread.add_done_callback(lambda _: self._on_threads.pop(key, None))
+    def _ended(self, key: CallKey, call: Call, end: CallEnd) -> None:
+        """Runs on the call's thread. A late result is stored first, so that a retry finds either it or the call."""
+        context, error = call.context, end.error
+        if call.interruption and error is None and key.role == "handler" and not call.transaction:
+            self._late_results[context.cluster_id, key.operation_id, context.index] = end.value
+            if len(self._late_results) > OVERRUNS_KEPT:
+                self._late_results.popitem(last=False)
+        self.live.remove(key, call)
+        if error is None or isinstance(error, Interrupted | NotStarted) or refusal_in(error, self._guarantee):
+            return
+        if key.role == "query":
+            context.log.warning("query_raised", exc_info=error)
+        elif key.role == "handler":
+            failures.remember(key.operation_id, error)
+            if not isinstance(error, Retryable | Permanent):
+                context.log.warning("handler raised", exc_info=error)
 
     def _context(self, leader: Leader, attempt: Attempt, timeout_s: float) -> EffectContext:
         return EffectContext(
@@ -307,19 +299,6 @@ class HandlerRunner:
             metadata=dict(attempt.metadata),
         )
 
-    @staticmethod
-    def _encode(context: EffectContext, result: Any) -> bytes:
-        """The result as JSON, or null if it cannot be stored: the effect has succeeded anyway."""
-        try:
-            encoded = values.encode(result)
-        except Exception as error:  # Encoding may execute the result's own code.
-            context.log.warning("result_not_json", error=printable(error))
-            return b"null"
-        if len(encoded) > RESULT_BYTES_MAX:
-            context.log.warning("result_too_large", bytes=len(encoded), limit=RESULT_BYTES_MAX)
-            return b"null"
-        return encoded
-
     def _function(self, what: str, function: str | Callable[..., Any]) -> Callable[..., Any]:
         if not isinstance(function, str):
             return function
@@ -330,33 +309,3 @@ class HandlerRunner:
                 f"resource {self.name!r}{what} {function!r} cannot be used: {error}",
                 next_step="check the name, and that the module can be imported where the node runs (PYTHONPATH)",
             ) from error
-
-
-def load_handler(handler: str) -> Handler:
-    """Import ``"module:function"``. Raises ValueError that says what is wrong with it."""
-    module_name, colon, function_name = handler.partition(":")
-    if not (module_name and colon and function_name):
-        raise ValueError("it must have the form module:function")
-    try:
-        found: Any = importlib.import_module(module_name)
-    except (Exception, SystemExit) as error:  # Importing runs the user's code, which may raise anything.
-        raise ValueError(f"{type(error).__name__}: {error}") from error
-    for part in function_name.split("."):
-        found = getattr(found, part, None)
-    if not callable(found):
-        raise ValueError(f"{module_name} has no function {function_name}")
-    handler_found: Handler = found
-    return handler_found
-
-
-def _described(error: Exception) -> str:
-    if isinstance(error, HandlerCrashed):
-        return str(error)
-    return f"{'TimeoutError' if isinstance(error, Interrupted) else type(error).__name__}: {printable(error)}"
-
-
-def _decode(payload: bytes) -> Any:
-    try:
-        return values.parse(payload)
-    except values.NotJson:
-        return payload

@@ -11,7 +11,7 @@ from ...outbox.resource import Guarantee, Resource
 from ..common.handlers import TIMEOUT_NS, HandlerSettings
 from ..common.registration import Finding
 from .adapter import PythonResource
-from .runner import PythonEffect, load_handler
+from .handler import PythonEffect, load_handler
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import base64
 import hmac
+import math
+import time
 from collections.abc import Sequence
 from typing import Annotated, Literal
 
@@ -84,6 +86,8 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     """The payload in base64, which is sent instead of ``payload`` if the payload is not JSON."""
     timeout_s: Seconds | None = None
     """The timeout that the cluster sets for the effect. It replaces the worker's default."""
+    start_by: float | None = None
+    """The command's own deadline, if it has one, in seconds since the Unix epoch on the leader's clock."""
     digest: bytes = b""
     """Identifies the command's content in a ledger. It is sent only to workers that keep one."""
 
@@ -100,6 +104,8 @@ class Command(Struct, kw_only=True, omit_defaults=True):
             metadata=dict(attempt.metadata),
             timeout_s=timeout_s,
         )
+        if attempt._start_by < math.inf:
+            command.start_by = time.time() + attempt._start_by - time.monotonic()
         try:
             values.parse(attempt.payload)
             command.payload = Raw(attempt.payload)
@@ -112,11 +118,14 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         metadata = sum(len(key) + len(value) for key, value in self.metadata.items()) if self.metadata else 0
         return 200 + len(self.operation_id) + len(self.lane) + len(self.payload_base64 or self.payload) + metadata
 
-    def as_attempt(self) -> Attempt:
+    def as_attempt(self, clock_offset_s: float = 0) -> Attempt:
         """Convert the message to an attempt. Raises ValueError."""
         payload = bytes(self.payload) if self.payload_base64 is None else base64.b64decode(self.payload_base64)
         fields = (self.operation_id, self.index, self.entry_term, self.effect, self.lane, payload, self.digest)
-        return AttemptWithMetadata.of((*fields, self.attempt, 0), self.metadata)
+        start_by = (
+            math.inf if self.start_by is None else self.start_by + clock_offset_s - time.time() + time.monotonic()
+        )
+        return AttemptWithMetadata.of((*fields, self.attempt, 0), self.metadata, start_by)
 
 
 class WorkerCall(Struct, kw_only=True, omit_defaults=True):

@@ -8,7 +8,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
-from msgspec.inspect import CustomType, Field, Type, type_info
+from msgspec.inspect import CustomType, DataclassType, Field, StructType, Type, TypedDictType, type_info
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_model, model_problem
@@ -71,6 +71,24 @@ def check_type(type_: Any, what: str, *, thorough: bool) -> None:
         elif isinstance(each, Type):
             names = each.__struct_fields__ if thorough else {"type", "fields"}.intersection(each.__struct_fields__)
             pending += (getattr(each, name) for name in names)
+
+
+def required_fields(type_: Any) -> list[str]:
+    """The keys without which no JSON object fits the type, as far as that is certain."""
+    if is_model(type_):
+        if type_.__pydantic_root_model__ or type_.__pydantic_custom_init__ or _has_model_validators(type_):
+            return []
+        return [name for name, each in type_.model_fields.items() if each.is_required() and not each.validation_alias]
+    info = type_info(type_)
+    if not isinstance(info, DataclassType | StructType | TypedDictType) or getattr(info, "array_like", False):
+        return []
+    return [each.encode_name for each in info.fields if each.required]
+
+
+def _has_model_validators(model: Any) -> bool:
+    """Such a validator may supply missing fields."""
+    decorators = model.__pydantic_decorators__
+    return bool(decorators.model_validators or decorators.root_validators)
 
 
 def _problem(cls: type) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -11,14 +12,17 @@ from typing import Any
 from ...base.errors import ConfigurationError
 from ...base.settings import Document, format_duration
 from ...base.times import Duration, duration_ns
+from ...base.values import plain
 from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ...outbox.handlers import EffectContext
 from ...outbox.resource import Guarantee, Resource
 from ...outbox.state.backlog_limits import Limits
 from ...resources.common.registration import burst_of, parse_rate
 from ...resources.common.shared_settings import HOLDS_PASSWORD
-from ...resources.python.adapter import HORIZON_NS, PythonEffect
+from ...resources.python.adapter import HORIZON_NS, Handler, PythonEffect
 from ..sources.settings import SourceSettings, read_sources
+from .annotations import required_fields
 from .effects import Effect
 
 HANDLER_TIMEOUT_S = 30.0
@@ -121,14 +125,38 @@ def source_of(name: str, table: Mapping[str, Any]) -> SourceSettings:
     return sources[name]
 
 
+@dataclass(frozen=True, kw_only=True)
+class _TypedEffect(PythonEffect):
+    """Converts payloads and results by the types of an :class:`Effect`."""
+
+    effect: Effect[Any, Any]
+    threads: bool
+
+    def _required_fields(self) -> list[str]:
+        return required_fields(self.effect.payload)
+
+    def _on_loop(self, function: Handler) -> bool:
+        return not self.threads or super()._on_loop(function)
+
+    def _decode(self, payload: bytes) -> Any:
+        return self.effect._typed(super()._decode(payload))
+
+    def _encode(self, context: EffectContext, result: Any) -> bytes:
+        with suppress(Exception):  # The conversion may execute the application's code. Encoding reports its failure.
+            result = plain(result)
+        return super()._encode(context, result)
+
+
 def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:
+    """Without ``threads``, a plain function runs on the event loop."""
+    if effect._function is None:
+        raise AssertionError(f"effect {effect.name!r} has no function")
     timeout_ns = duration_ns(HANDLER_TIMEOUT_S if effect.timeout_s is None else effect.timeout_s)
-    query = "" if effect._query is None else runnable(effect._untyped(effect._query), threads=threads)
-    return PythonEffect(runnable(effect.handler(), threads=threads), timeout_ns, query)
+    return _TypedEffect(effect._function, timeout_ns, effect._query or "", effect=effect, threads=threads)
 
 
 def runnable(function: Callable[..., Any], *, threads: bool) -> Callable[..., Any]:
-    """Adapt ``function`` for a resource. Without ``threads``, a synchronous function runs on the event loop."""
+    """Adapt a claim hook for a resource. Without ``threads``, a synchronous function runs on the event loop."""
     if threads:
         return function
 

@@ -17,7 +17,7 @@ from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import OnEnd
 from ...resources.common.on_end import parse_states
-from ...resources.python.call import called
+from ...resources.python.handler import check_result
 from ..sources.enqueue import enqueue, enqueue_async
 
 if TYPE_CHECKING:
@@ -140,13 +140,10 @@ class Effect(Generic[P, R]):
 
     def handler(self) -> Callable[..., Any]:
         """Wrap the function for a resource. It converts payload and result, and passes further arguments on."""
-        if self._function is None:
+        if (function := self._function) is None:
             raise AssertionError(f"effect {self.name!r} has no function")
-        return self._untyped(self._function)
-
-    def _untyped(self, function: Callable[..., Any]) -> Callable[..., Any]:
         if not inspect.iscoroutinefunction(function):
-            return lambda context, raw, *more: _plain(called(function, context, self._typed(raw), *more))
+            return lambda context, raw, *more: _plain(function(context, self._typed(raw), *more))
 
         async def execute(context: EffectContext, raw: Any, *more: Any) -> Any:
             return _plain(await function(context, self._typed(raw), *more))
@@ -213,7 +210,8 @@ def _checked_on_end(name: str, on_end: object) -> OnEnd:
 
 
 def _plain(result: Any) -> Any:
-    """Convert a handler's result to JSON values if possible. Never raises, since the effect has already succeeded."""
+    """Convert a handler's result to JSON values if possible. The effect has succeeded even if it is not."""
+    check_result(result)
     try:
         return plain(result)
     except Exception:  # The conversion may execute the application's code. The runner reports its failure.

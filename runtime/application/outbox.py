@@ -18,7 +18,7 @@ from ...outbox.handlers import EffectContext
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ...outbox.state.on_end import OnEnd
 from ...outbox.status import Finding, Health, HealthState, Paused, Severity
-from ...resources.python.call import check_callable
+from ...resources.python.handler import check_callable
 from ...transport.client.command import id_text
 from ..embedding.loops import OwnerLoop, on_owner_loop
 from ..embedding.submitting import Submissions

@@ -312,6 +312,7 @@ class OutboxResources:
         return HandlerRunner(
             name,
             {key: python_effect(each, threads=True) for key, each in effects.items() if each.is_handler},
+            guarantee=self._guarantees()[name],
             concurrency=self._concurrency[name],
             claim=self._claims.get(name, ""),
             around=self._around,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -69,7 +70,8 @@ class Batch:
         return [command.index for command, outcome in pairs if self.no_response or outcome.status in _UNANSWERED]
 
 
-def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:
+def attempt_of(command: CommandRecord, number: int, age_ns: int = 0, now_ns: int = 0) -> Attempt:
+    """Given the cluster time ``now_ns``, the attempt carries its command's deadline."""
     fields = (
         command.operation_id,
         command.lane_position,
@@ -81,6 +83,8 @@ def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:
         number,
         age_ns,
     )
+    if command.deadline_ns and now_ns:
+        return AttemptWithMetadata.of(fields, command.metadata, time.monotonic() + (command.deadline_ns - now_ns) / 1e9)
     return AttemptWithMetadata.of(fields, command.metadata) if command.metadata else new_tuple(Attempt, fields)
 
 

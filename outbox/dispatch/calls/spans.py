@@ -24,7 +24,7 @@ async def execute_with_spans(
         if attempt.metadata and (trace := trace_context(attempt.metadata)):
             span = spans[position] = _start(resource.name, token, attempt, trace)
             metadata = without_trace(attempt.metadata) | (trace_of(span) or trace)
-            sent[position] = AttemptWithMetadata.of(attempt, metadata)
+            sent[position] = AttemptWithMetadata.of(attempt, metadata, attempt._start_by)
     try:
         outcomes = checked(resource.name, await resource.execute(token, holder, sent), len(sent))
     except BaseException as error:

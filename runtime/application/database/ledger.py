@@ -2,26 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from ....base.errors import ConfigurationError, FenceError, FencepostError
+from ....base.mailbox import Mailbox
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, StoredFence
 from ....resources.common.errors import misconfigured, unavailable
 from ....resources.common.handlers import CLAIM_TIMEOUT_S
 from ....resources.common.ledger.records import log_refusal
 from ....resources.common.outcomes import again, doubt, replay, unknown, waits
-from ....resources.python.call import HandlerCall, HandlerCrashed, Interrupted
+from ....resources.python.call import Call, run_blocking
+from ....resources.python.endings import described
+from ....resources.python.handler import HandlerRecord
 from ....resources.python.runner import Leader
 from ...sources.drivers import Steps
 from .schema import GRANTS
 from .scripts import sqlstate
 from .steps import ENDED, UNFINISHED, LedgerSteps
-from .transaction import Transaction, as_handler, transaction
+from .transaction import Transaction, transaction
 
 T = TypeVar("T")
+
+ROLLBACK_S = 0.5
+"""How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
 
 _CHECK_DATABASE = "check the database; commands wait"
 _GRANT = (
@@ -72,25 +79,26 @@ class DatabaseLedger:
     async def call(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         """From the event loop, run steps in a transaction of their own. Raises only :class:`FencepostError`."""
 
-        async def work(_: None) -> T:
-            return await self._transact(steps, *arguments)
+        def work(_: None) -> Any:
+            transact = self._transact(steps, *arguments)
+            return transact if self.awaits else run_blocking(transact)
 
-        self._threads = self._threads or ThreadPoolExecutor(self._threads_max, f"ledger-{self._name}")
-        call = HandlerCall(as_handler(work, awaits=self.awaits), None, timeout_s=CLAIM_TIMEOUT_S)
-        call.submit(self._threads)
-        try:
-            result: T = await call.run()
-        except (HandlerCrashed, Interrupted) as error:
+        threads = self._threads = self._threads or ThreadPoolExecutor(self._threads_max, f"ledger-{self._name}")
+        handler, mailbox = HandlerRecord(work, self.awaits, CLAIM_TIMEOUT_S), Mailbox(asyncio.get_running_loop())
+        call = Call(handler, None, mailbox=mailbox, threads=threads, timeout_s=handler.timeout_s, cleanup_s=ROLLBACK_S)
+        call.start()
+        _, result, error = await call.answer()
+        if error is None:
+            return cast(T, result)
+        if not isinstance(error, FenceError):
             # The database may have been restored or recreated, so install and claim again before the next attempt.
             self._installed, self.claimed = False, None
-            cause = error.__cause__
-            if isinstance(cause, ConfigurationError):
-                raise misconfigured(self._name, cause.message, cause.next_step) from None
-            if isinstance(cause, FencepostError):
-                raise cause from None
-            remedy = _GRANT if sqlstate(cause) == _INSUFFICIENT_PRIVILEGE else _CHECK_DATABASE
-            raise unavailable(self._name, str(error).partition("\n")[0], remedy) from error
-        return result
+        if isinstance(error, ConfigurationError):
+            raise misconfigured(self._name, error.message, error.next_step)
+        if isinstance(error, FencepostError):
+            raise error
+        remedy = _GRANT if sqlstate(error) == _INSUFFICIENT_PRIVILEGE else _CHECK_DATABASE
+        raise unavailable(self._name, described(error).partition("\n")[0], remedy) from error
 
     async def settle(
         self,

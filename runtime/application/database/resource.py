@@ -11,6 +11,7 @@ from ....outbox.resource import Fence, Guarantee, StoredFence
 from ....resources.common.adapter import LocalFenceAdapter, fence_of
 from ....resources.common.errors import misconfigured
 from ....resources.python.adapter import PythonResource
+from ....resources.python.handler import is_async
 from ....resources.python.runner import Leader
 from .runner import DatabaseRunner
 
@@ -62,6 +63,6 @@ def check_handler(resource: str, function: Any, others: Iterable[Any], *, has_qu
         raise misconfigured(resource, f"{name} must take a context, a payload and a connection") from None
     if has_query:
         raise misconfigured(resource, f"{name} has a query, but the ledger answers queries", "remove query=")
-    if any(inspect.iscoroutinefunction(each) != inspect.iscoroutinefunction(function) for each in others):
+    if any(is_async(each) != is_async(function) for each in others):
         why = f"{name} and an earlier handler differ in being async, but both get their connection from one connect"
         raise misconfigured(resource, why, "make them alike, or add a second database resource")

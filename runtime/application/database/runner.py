@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
-from typing import Any, cast
+from typing import Any
 
-from ....base.errors import FenceError, ResourceUnavailable
-from ....outbox.resource import Attempt, AttemptOutcome
+from ....outbox.resource import Attempt, AttemptOutcome, Guarantee
 from ....outbox.state.codec import digest_fields
 from ....resources.common.ledger.query import Lookup, answer
-from ....resources.common.outcomes import unknown, waits
+from ....resources.common.outcomes import waits
 from ....resources.python.around import AroundHook
-from ....resources.python.call import HandlerCall
-from ....resources.python.runner import Handler, HandlerRunner, Leader, PythonEffect
-from .attempt import Execution
-from .ledger import DatabaseLedger
+from ....resources.python.handler import PythonEffect, is_async
+from ....resources.python.runner import HandlerRunner, Leader
+from .attempt import AttemptTransaction
+from .ledger import ROLLBACK_S, DatabaseLedger
 from .steps import UNFINISHED, LedgerSteps
-from .transaction import as_handler
 
 
 class DatabaseRunner(HandlerRunner):
     """Calls one resource's handlers as ``handler(context, payload, connection)``."""
+
+    cleanup_s = ROLLBACK_S
 
     def __init__(
         self,
@@ -33,9 +30,9 @@ class DatabaseRunner(HandlerRunner):
         concurrency: int,
         around: Sequence[AroundHook] = (),
     ) -> None:
-        super().__init__(name, effects, concurrency=concurrency, around=around)
+        super().__init__(name, effects, guarantee=Guarantee.FENCED, concurrency=concurrency, around=around)
         self.has_claim_hook = True
-        awaits = any(inspect.iscoroutinefunction(each.handler) for each in effects.values())
+        awaits = any(is_async(each.handler) for each in effects.values())
         self.ledger = DatabaseLedger(name, connect, concurrency, awaits=awaits)
 
     @property
@@ -59,27 +56,10 @@ class DatabaseRunner(HandlerRunner):
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
         """Wait for the thread of an earlier attempt. Its result is ignored, since only the ledger knows the outcome."""
         outcome = await super().earlier_outcome(leader, attempt, timeout_s)
-        return None if outcome is None or outcome.replayed else waits(outcome.error)
+        return None if outcome is None else waits(outcome.error)
 
-    async def finish(self, leader: Leader, attempt: Attempt, call: HandlerCall) -> AttemptOutcome:
-        execution: Execution = cast("partial[Any]", call.function).args[0]
-        try:
-            ordinary = await super().finish(leader, attempt, call)
-        except FenceError as error:
-            if not execution.committing:
-                if self.ledger.claimed == leader:
-                    with suppress(ResourceUnavailable):
-                        await self.ledger.claim(leader, attempt)  # It is refused too, and records that.
-                raise
-            ordinary = unknown(error.message)  # A hook has raised it, perhaps after the commit.
-        finally:
-            execution.abandoned = True
-        return await execution.settle(ordinary)
-
-    def _handler(self, leader: Leader, attempt: Attempt) -> Handler:
-        handler = self._handlers[attempt.effect]
-        execution = Execution(self.ledger, handler, self._encode, leader, self._with_digest(attempt))
-        return as_handler(execution, awaits=self.ledger.awaits)
+    def _transaction(self, leader: Leader, attempt: Attempt) -> AttemptTransaction:
+        return AttemptTransaction(self.ledger, leader, self._with_digest(attempt))
 
     def _with_digest(self, attempt: Attempt) -> Attempt:
         """An older leader sends its workers no digest, so compute the one that the cluster has."""

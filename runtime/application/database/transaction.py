@@ -9,16 +9,15 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from functools import partial
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError
 from ....base.foreign import is_instance
 from ....outbox.resource import Attempt, AttemptOutcome
 from ....resources.python.around import awaited
-from ....resources.python.call import printable
+from ....resources.python.endings import printable
 from ....resources.python.runner import Leader
 from ....resources.sqlite.connection import primary_code
 from ...sources.drivers import Database, Steps, run, run_async
@@ -28,10 +27,7 @@ from .steps import LedgerSteps
 
 T = TypeVar("T")
 
-ROLLBACK_S = 0.5
-"""How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
 _SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
-_running: set[asyncio.Task[Any]] = set()
 
 
 class Transaction:
@@ -251,43 +247,6 @@ async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool
         yield opened
     if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
         raise raised[-1]
-
-
-def as_handler(work: Callable[..., Coroutine[Any, Any, Any]], *, awaits: bool) -> partial[Any]:
-    """The function for a ``HandlerCall``, which runs an async one on the event loop and a plain one on a thread."""
-    return partial(_in_own_task if awaits else _blocking, work)
-
-
-def _blocking(work: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
-    with closing(work(*arguments)) as coroutine:
-        try:
-            coroutine.send(None)
-        except StopIteration as stop:
-            return stop.value
-    raise TypeError("a handler that awaits must be defined with async def, and needs an asyncio driver")
-
-
-async def _in_own_task(work: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
-    """Drivers wait for the server while they are being cancelled, so a timeout could not end a call in this task."""
-
-    async def caught() -> tuple[Any, BaseException | None]:
-        try:
-            return await work(*arguments), None
-        except BaseException as error:  # The caller raises it. Raised here, a SystemExit would stop the event loop.
-            return None, error
-
-    task = asyncio.create_task(caught())
-    _running.add(task)
-    task.add_done_callback(_running.discard)
-    try:
-        result, error = await asyncio.shield(task)
-    except asyncio.CancelledError:
-        task.cancel()
-        await asyncio.wait([task], timeout=ROLLBACK_S)
-        raise
-    if error is not None:
-        raise error
-    return result
 
 
 async def _resolved(value: Any) -> Any:

@@ -153,10 +153,10 @@ class CallHandler:
         return Reply(**msgspec.structs.asdict(verdict))
 
     def _jobs(self, call: WorkerCall, commands: list[Command]) -> list[Job]:
-        began = time.monotonic()
+        began, offset_s = time.monotonic(), call.clock_offsets.get(self._clock_name, 0)
         if call.deadline is not None:
             # The call may have waited in a server's queue, or while this process was frozen.
-            left_s = call.deadline + call.clock_offsets.get(self._clock_name, 0) - time.time()
+            left_s = call.deadline + offset_s - time.time()
             began -= max(call.timeout_s - left_s, 0)
         # The cluster's timeout replaces the default, but can only shorten one that the handler has set for itself.
         own, default_s = self._outbox._effects.get(call.resource, {}), TIMEOUT_NS / 1e9
@@ -164,7 +164,7 @@ class CallHandler:
         timeouts = (min(filter(None, each), default=default_s) for each in limits)
         try:
             return [
-                Job(each.as_attempt(), min(timeout_s, call.timeout_s), began)
+                Job(each.as_attempt(offset_s), min(timeout_s, call.timeout_s), began)
                 for each, timeout_s in zip(commands, timeouts, strict=True)
             ]
         except ValueError as error:

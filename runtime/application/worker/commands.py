@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -13,13 +14,12 @@ from ....base.errors import FenceError, FencepostError
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ....resources.common.outcomes import waits
-from ....resources.python.call import HandlerCall, wait_for_threads
-from ....resources.python.runner import TOO_LATE, HandlerRunner, Leader
+from ....resources.python.call import Call, StartBy
+from ....resources.python.runner import HandlerRunner, Leader
 from ....resources.service import protocol
 from ....resources.service.protocol import Verdict
 
-QUICK_S = 0.05
-"""Plain handlers that return within this time are awaited together, which costs far less than a task for each."""
+TOO_LATE = waits("the worker did not start the handler, because the call had waited for half of its timeout")
 
 _OUTCOMES = {status: outcome for outcome, status in protocol.STATUSES.items() if outcome != "missing"}
 
@@ -43,22 +43,21 @@ class Job(NamedTuple):
 
 async def execute_all(runner: HandlerRunner, leader: Leader, jobs: Sequence[Job]) -> list[Verdict]:
     """Run the jobs, and return a verdict for each in their order."""
-    begun = [None if runner.has_earlier_call(leader, job.attempt) else _begin(runner, leader, job) for job in jobs]
-    if len(jobs) == 1:
-        return [await _finish(runner, leader, jobs[0], begun[0])]
-    threads = {at: call for at, call in enumerate(begun) if isinstance(call, HandlerCall) and call.thread}
-    async with asyncio.TaskGroup() as group:
-
-        def task(at: int) -> asyncio.Task[Verdict]:
-            return group.create_task(_finish(runner, leader, jobs[at], begun[at]))
-
-        tasks = {at: task(at) for at in range(len(jobs)) if at not in threads}
-        await wait_for_threads([call.thread for call in threads.values() if call.thread], QUICK_S)
-        tasks.update({at: task(at) for at, call in threads.items() if not call.has_returned})
-    return [
-        tasks[at].result() if at in tasks else await _finish(runner, leader, job, begun[at])
-        for at, job in enumerate(jobs)
+    hung = runner.hung
+    begun = [
+        None if runner.has_earlier_call(leader, job.attempt) else _begin(runner, leader, job, hung) for job in jobs
     ]
+    try:
+        if len(jobs) > 1 and any(each is None or (isinstance(each, Call) and each.transaction) for each in begun):
+            # These may wait for an earlier call or for their ledger, and such waits must not add up.
+            return await asyncio.gather(*map(partial(_finish, runner, leader), jobs, begun))
+        # Each call runs and times out by itself, so awaiting them in turn loses no time and needs no tasks.
+        return [await _finish(runner, leader, job, each) for job, each in zip(jobs, begun, strict=True)]
+    except asyncio.CancelledError:
+        for each in begun:
+            if isinstance(each, Call):
+                each.interrupt("it was cancelled")
+        raise
 
 
 def rejection_of(error: FenceError) -> str:
@@ -71,21 +70,21 @@ def explained(error: FencepostError) -> str:
     return storable(f"{error.message}; {error.next_step}" if error.next_step else error.message)
 
 
-def _begin(runner: HandlerRunner, leader: Leader, job: Job) -> HandlerCall | AttemptOutcome:
+def _begin(runner: HandlerRunner, leader: Leader, job: Job, hung: str) -> Call | AttemptOutcome:
     if time.monotonic() > job.start_by:
         return TOO_LATE
-    call = runner.begin(leader, job.attempt, job.left_s(), job.start_by)
-    if runner.hung and isinstance(call, HandlerCall) and call.thread and call.thread.cancel():
-        return waits(runner.hung)  # Answer at once, so that the leader can try another worker.
-    return call
+    if hung and runner.needs_thread(job.attempt.effect):
+        return waits(hung)  # Answer at once, so that the leader can try another worker.
+    return runner.begin(leader, job.attempt, job.left_s(), StartBy(job.start_by, TOO_LATE.error))
 
 
-async def _finish(
-    runner: HandlerRunner, leader: Leader, job: Job, call: HandlerCall | AttemptOutcome | None
-) -> Verdict:
-    call = call or await runner.earlier_outcome(leader, job.attempt, job.left_s()) or _begin(runner, leader, job)
+async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | AttemptOutcome | None) -> Verdict:
+    if call is None:
+        call = await runner.earlier_outcome(leader, job.attempt, job.left_s()) or _begin(
+            runner, leader, job, runner.hung
+        )
     try:
-        outcome = await runner.finish(leader, job.attempt, call) if isinstance(call, HandlerCall) else call
+        outcome = await runner.finish(call) if isinstance(call, Call) else call
     except FenceError as error:
         return Verdict(outcome=rejection_of(error), error=explained(error))
     except FencepostError as error:  # The handler's database cannot be used, and nothing was applied.

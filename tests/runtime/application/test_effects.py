@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from fencepost import CommandInvalid, ConfigurationError, Ending, Retryable
+from fencepost.outbox.resource import Guarantee
 from fencepost.resources.python.runner import HandlerRunner, PythonEffect
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.testing import enqueued
@@ -75,7 +76,7 @@ def test_a_generator_is_refused_because_calling_it_does_nothing():
         with pytest.raises(ConfigurationError, match="is a generator"):
             effect(function)
         with pytest.raises(ConfigurationError, match="is a generator"):
-            HandlerRunner("shop", {"charge": PythonEffect(function)}, concurrency=1).load()
+            HandlerRunner("shop", {"charge": PythonEffect(function)}, guarantee=Guarantee.KEYED, concurrency=1).load()
 
 
 def test_a_payload_without_annotation_is_json():

@@ -75,7 +75,7 @@ async def test_node_commits_while_the_applications_loop_is_blocked(tmp_path, add
 
 @pytest.mark.slow
 async def test_health_names_an_async_handler_that_outlasts_its_timeout(tmp_path, addresses, monkeypatch):
-    monkeypatch.setattr("fencepost.resources.python.call.OVERDUE_S", 0.05)
+    monkeypatch.setattr("fencepost.resources.python.live_calls.OVERDUE_S", 0.05)
     shop, go = Shop(tmp_path, addresses[0]), asyncio.Event()
 
     @shop.outbox.effect(resource="payments", timeout_s=0.05)

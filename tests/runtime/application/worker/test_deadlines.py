@@ -12,12 +12,12 @@ from structlog.testing import capture_logs
 from fencepost import Worker
 from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.python import call
-from fencepost.resources.python.runner import TOO_LATE
 from fencepost.resources.service import clocks
 from fencepost.resources.service.adapter import ServiceEffect
 from fencepost.resources.service.clocks import WorkerClocks
 from fencepost.resources.service.protocol import WorkerClock
 from fencepost.runtime.application.worker import calls, commands
+from fencepost.runtime.application.worker.commands import TOO_LATE
 
 from ....resources.subjects import attempt_of, token
 from ....waiting import eventually_async
