@@ -1,0 +1,26 @@
+"""The last lines of .ci/run tell the truth."""
+
+import re
+import subprocess
+
+import pytest
+
+from .tree import ROOT
+
+
+@pytest.mark.parametrize(
+    ("steps", "code", "line", "counts"),
+    [
+        ("step a 9 true", 0, r"passed\t\d s\ta", (1, 0, 0)),
+        ("step a 9 false & wait; step b 9 true", 1, r"FAILED \(1\)\t\d s\ta", (1, 0, 1)),
+        ("whole=0; step a 9 true", 1, r"FAILED \(out of time\)\t\d s\ta", (0, 0, 1)),
+        ("needs a data false && step a 9 false; step b 9 true", 0, r"left out\t\ta: needs data", (1, 1, 0)),
+    ],
+)
+def test_the_summary_names_what_failed_or_was_left_out(tmp_path, steps, code, line, counts):
+    script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; {steps}; summary"
+    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    *_, named, last = ran.stdout.splitlines()
+    assert ran.returncode == code
+    assert re.fullmatch(f"ci: {line}", named)
+    assert last.endswith("passed: {}, left out: {}, failed: {}".format(*counts))
