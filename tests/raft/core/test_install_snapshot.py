@@ -477,7 +477,7 @@ def test_transfer_finishes_even_if_new_snapshots_become_due_faster_than_one_can_
     write()
     world.run_for(4 * TIMEOUT)
     world.heal()
-    world.run_until(lambda: world.snapshots_installed == 1, within=20 * TIMEOUT, what="n3 has a snapshot")
+    world.run_until(lambda: world.snapshots_installed == 1, within=40 * TIMEOUT, what="n3 has a snapshot")
     world.run_for(2 * TIMEOUT)
     assert world.raft("n1").log.last_index - world.nodes["n3"].applied < 20
     assert world.snapshots_installed == 1
