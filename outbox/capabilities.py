@@ -43,6 +43,10 @@ class Capabilities:
         """The operation id of a call that its timeout has not ended, if any. Called on the node's thread."""
         return ""
 
+    def _runs_on_thread(self) -> bool:
+        """Whether a call that cannot be cancelled is running, and has not timed out. Called on the node's thread."""
+        return False
+
     def take_over(self, previous: Any) -> None:
         """After a reload, keep state of the adapter of the same class that this one replaces.
 

@@ -33,7 +33,9 @@ from ..base.logs import get_logger
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
 from ..leases.state.machine import CoordinationMachine
+from ..outbox.capabilities import Capabilities
 from ..outbox.dispatch.calls.runtime import EffectsRuntime
+from ..outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.definition import Definition
 from ..outbox.resource import Resource
@@ -85,8 +87,8 @@ from .sources.lookup import RowCalls
 _LOG = get_logger("fencepost")
 
 VERSION = metadata.version("fencepost")
-DRAIN_TIMEOUT_S = 3.0
-"""How long a planned stop waits for running effects. Any that take longer are fenced out by the next leader."""
+RECORD_S = 1.0
+"""How long a planned stop waits at least for the outcome of a plain handler to commit, once that has returned."""
 HAND_OVER_TIMEOUT_S = 1.5
 """How long a planned stop then waits for a new leader. If none takes over, a normal election follows."""
 
@@ -158,6 +160,8 @@ class Settings:
     """The follow-ups that a program declares for resources that this node lacks. Their commands can still end here."""
     segment_bytes: int
     low_bytes: int = DEFAULT_LOW_BYTES
+    drain_timeout_ns: int = DRAIN_TIMEOUT_NS
+    waits_for_threads: bool = False
     snapshots_kept: int = KEPT
     log_commands: Lines = Lines.SOME
     stall_after_ns: int = STALL_AFTER_NS
@@ -470,10 +474,23 @@ class WiredNode:
             log.free_bytes, log.low, log.reserve_held, log.syncs, log.written_bytes, segments, sync_ms, times.slow
         )
 
+    def _waits_for_handler(self) -> bool:
+        """Whether a handler would keep the process alive after the node, which could then not record its result."""
+        return self.settings.waits_for_threads and any(
+            isinstance(each, Capabilities) and each._runs_on_thread() for each in self.resources.values()
+        )
+
     async def drain(self) -> None:
         """Begin a planned stop: refuse new work, finish running effects, hand over leadership. Each step is bounded."""
+        # A plain handler may take long. The node accepts commands meanwhile, so that clients do not time out.
+        if not (was_running := self._waits_for_handler()):
+            self.service.stop_admitting()
+        wait_s = timeout_s = self.settings.drain_timeout_ns / 1e9
+        while not await self.effects.drain(wait_s):
+            if not ((is_running := self._waits_for_handler()) or was_running):
+                _LOG.warning("drain_timed_out", seconds=timeout_s)
+                break
+            was_running, wait_s = is_running, RECORD_S
         self.service.stop_admitting()
-        if not await self.effects.drain(DRAIN_TIMEOUT_S):
-            _LOG.warning("drain_timed_out", seconds=DRAIN_TIMEOUT_S)
         if self.raft.configuration.voters != (self.identity.node_id,):
             await self.handover.hand_over(HAND_OVER_TIMEOUT_S)

@@ -13,7 +13,7 @@ from typing import Any
 from ..base.logs import get_logger
 from ..base.principal import Certificate
 from ..base.units import SECOND
-from ..outbox.dispatch.calls.runtime import LocalRuntime
+from ..outbox.dispatch.calls.runtime import LoopRuntime
 from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
@@ -29,6 +29,7 @@ from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
 from .assembly import Ports, Settings
+from .closing import Closing, close_part
 from .config.configured_node import ConfiguredNode
 from .config.definitions import check_on_end, make_definitions, make_sources
 from .config.extensions import Extensions
@@ -38,8 +39,6 @@ from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
 from .process.starting import Patience
 
 _LOG = get_logger("fencepost")
-
-CLOSE_TIMEOUT_S = 2.0
 
 
 class Server(ConfiguredNode):
@@ -57,6 +56,7 @@ class Server(ConfiguredNode):
         extensions = extensions or Extensions()
         configuration = self.configuration = extensions.with_sources(configuration)
         self._closed_resources: set[str] = set()
+        self.closing = Closing(self.drain, self._close)
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
@@ -86,7 +86,9 @@ class Server(ConfiguredNode):
             runner=lambda name: platform.runner(event_loop, f"fencepost-{name}"),
             log_writer=platform.log_writer,
             runtime=lambda: (
-                extensions.runtime(event_loop, self._close_resources) if platform.threads else LocalRuntime(event_loop)
+                extensions.runtime(event_loop, self._close_resources)
+                if platform.threads
+                else LoopRuntime(event_loop, event_loop)
             ),
             definitions=lambda: make_definitions(configuration, extensions),
             sources=sources,
@@ -184,12 +186,16 @@ class Server(ConfiguredNode):
             command = f"fencepost member add {self.directory.node_id} {address}"
             _LOG.info("waiting_to_join", next_step=command)
 
-    async def close(self) -> None:
+    async def close(self, *, hand_over: bool = False) -> None:
+        """Return once the node is closed. With ``hand_over``, :meth:`drain` comes first. Safe to call twice."""
+        await self.closing.run(drain=hand_over and not self.loop.stopped)
+
+    async def _close(self) -> None:
         """Stop the Raft loop first, then connections, then effects, and the disk last. Each step has a timeout."""
         self.loop.stop()
         for close in (
-            *(() if self.http_port is None else (self.http_port.close,)),
             *self.closers,
+            *(() if self.http_port is None else (self.http_port.close,)),
             self.reloader.close,
             self._listener.close,
             self.transport.close,
@@ -200,9 +206,9 @@ class Server(ConfiguredNode):
             self.snapshots.close,
             self.entries.close,
         ):
-            await _bounded(close.__qualname__, close())
+            await close_part(close.__qualname__, close())
         await self._close_resources()
-        await _bounded("log", self._close_storage())
+        await close_part("log", self._close_storage())
 
     async def _close_storage(self) -> None:
         """Unlock the directory only after the log's last write, however late. It would overwrite a successor's."""
@@ -227,18 +233,8 @@ class Server(ConfiguredNode):
         Runs on the effects loop once that is idle, and again on the node's loop for any left.
         """
         for name in [name for name in self.resources if name not in self._closed_resources]:
-            await _bounded(f"resource {name}", self.resources[name].close())
+            await close_part(f"resource {name}", self.resources[name].close())
             self._closed_resources.add(name)
-
-
-async def _bounded(what: str, closing: Any) -> None:
-    try:
-        async with asyncio.timeout(CLOSE_TIMEOUT_S):
-            await closing
-    except TimeoutError:
-        _LOG.warning("close_timed_out", part=what, seconds=CLOSE_TIMEOUT_S)
-    except Exception:  # One part that cannot close must not keep the others from closing.
-        _LOG.exception("close_failed", part=what)
 
 
 def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Settings:
@@ -271,6 +267,8 @@ def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Setti
             if name not in configuration.resources and name not in extensions.resources
             for effect, on_end in declared.on_end.items()
         },
+        drain_timeout_ns=configuration.outbox.drain_timeout_ns,
+        waits_for_threads=extensions.waits_for_threads,
         segment_bytes=configuration.storage.segment_bytes,
         low_bytes=configuration.storage.low_bytes,
         snapshots_kept=configuration.snapshots.kept,

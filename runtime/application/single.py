@@ -18,7 +18,6 @@ from ...base.forks import PerProcess
 from ...base.logs import get_logger
 from ...base.loop_thread import LoopThread
 from ...base.settings import parse_address
-from ...base.times import Duration
 from ...storage.directory.formatting import IDENTITY, Identity
 from ...storage.directory.identity import ensure_identity
 from ..config.cluster_files import HTTP_PORT_OFFSET, client_address
@@ -59,7 +58,7 @@ class SingleNode:
         address: str,
         http: bool,
         create: bool,
-        stall_after_s: Duration,
+        **settings: Any,
     ) -> None:
         self.node: Node[Any, Any] | None = None
         """The node, while this process runs it."""
@@ -72,7 +71,7 @@ class SingleNode:
             raise ConfigurationError(f"address: {error}") from None
         self._data_dir = data_dir.absolute()
         self._settings = partial(
-            NodeSettings, data_dir=self._data_dir, peer=address, client=client, http=page, stall_after_s=stall_after_s
+            NodeSettings, data_dir=self._data_dir, peer=address, client=client, http=page, **settings
         )
         self._new = Identity(f"c-{uuid.uuid4().hex[:12]}", 1, "n1", uuid.uuid4().hex, ("n1",))
         """The identity that an empty directory gets."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ...base.errors import ConfigurationError
-from ...outbox.dispatch.calls.runtime import EffectsRuntime, ThreadRuntime
+from ...outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
 from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.state.on_end import OnEnd
@@ -26,7 +26,7 @@ Last = Callable[[], Coroutine[Any, Any, None]]
 
 
 def own_thread(loop: asyncio.AbstractEventLoop, last: Last) -> EffectsRuntime:
-    return ThreadRuntime(loop, last=last)
+    return LoopRuntime(loop, last=last)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +74,8 @@ class Extensions:
     """A JSON-like description of each resource that the program adds. Nodes compare a digest of the descriptions."""
     lease_reads: bool = False
     """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""
+    waits_for_threads: bool = False
+    """Whether the process cannot exit while a plain handler runs. Our own processes force their exit."""
     platform: Platform = field(default_factory=Platform)
 
     def with_sources(self, configuration: NodeConfiguration) -> NodeConfiguration:

@@ -15,6 +15,7 @@ from typing import Any
 from ...base import values
 from ...base.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from ...base.units import SECOND
+from ...outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ...outbox.service.command_log import Lines
 from ...outbox.status import STALL_AFTER_NS
 from ...raft.core.level import SUPPORTED_LEVEL
@@ -213,6 +214,9 @@ class OutboxConfiguration:
         count(0, 1_000_000_000),
         "maximum finished commands remembered once ten minutes old; 0 for no limit",
         default=RETENTION_COUNT,
+    )
+    drain_timeout_ns: int = setting(
+        "drain_timeout", DURATION, "how long a stopping node waits for running effects", default=DRAIN_TIMEOUT_NS
     )
     stall_after_ns: int = setting(
         "stall_after", DURATION, "due work that has not advanced for this long is not healthy", default=STALL_AFTER_NS

@@ -17,6 +17,7 @@ from ...api.members import Member, Membership
 from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
 from ...base.times import Duration, seconds
 from ...base.units import SECOND
+from ...outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ...outbox.status import STALL_AFTER_NS
 from ...raft.reports import Consistency
 from ...transport.client.api import TTL_S
@@ -139,6 +140,7 @@ class Node(Generic[C, R]):
         http: bool = True,
         create_tables: bool = False,
         stall_after_s: Duration = STALL_AFTER_NS / SECOND,
+        drain_timeout_s: Duration = DRAIN_TIMEOUT_NS / SECOND,
     ) -> SingleNode:
         """A cluster of one node, for an application's lifespan (docs/production.md).
 
@@ -147,9 +149,10 @@ class Node(Generic[C, R]):
 
         ``address`` is the peer address. Clients use the port 100 above it and, with ``http``, the status page and HTTP
         API the port 200 above. ``create_tables`` creates the sources' tables, for applications without migrations.
-        ``stall_after_s`` is as in :class:`NodeSettings`.
+        ``stall_after_s`` and ``drain_timeout_s`` are as in :class:`NodeSettings`.
         """
-        return SingleNode(Node, Path(data_dir), outbox, address, http, create_tables, stall_after_s)
+        settings = {"stall_after_s": stall_after_s, "drain_timeout_s": drain_timeout_s}
+        return SingleNode(Node, Path(data_dir), outbox, address, http, create_tables, **settings)
 
     # -- lifecycle ----------------------------------------------------------------------------------
 
@@ -161,7 +164,11 @@ class Node(Generic[C, R]):
             )
         outbox = self._outbox
         extensions = Extensions(
-            machine=self._machine, lease_reads=self._lease_reads, platform=self._platform, runtime=self._runtime
+            machine=self._machine,
+            lease_reads=self._lease_reads,
+            platform=self._platform,
+            runtime=self._runtime,
+            waits_for_threads=True,
         )
         if outbox is not None:
             extensions = outbox._add_to(extensions, self._configuration)
@@ -192,17 +199,19 @@ class Node(Generic[C, R]):
 
     @on_owner_loop
     async def close(self, *, hand_over: bool = True) -> None:
-        """Stop the node, as leaving ``async with`` does. Every call returns once it is closed, within a few seconds.
+        """Stop the node, as leaving ``async with`` does. Every call returns once it is closed.
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
-        election timeout. Pending calls fail with an error that says whether they may have taken effect.
+        election timeout. Plain handlers get the rest of their timeout, because the process could not exit before them,
+        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most. Pending calls fail with an
+        error that says whether they may have taken effect.
         """
         self._patience.stop.set()
         async with self._starting:  # A start that is in progress ends first.
             running = self._running_node
         try:
             if running is not None:
-                await running.close(hand_over=hand_over)
+                await running.server.close(hand_over=hand_over)
         finally:
             if running is not None and self._outbox is not None:
                 self._outbox._release(running.submissions)

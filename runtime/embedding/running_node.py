@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import weakref
-from contextlib import suppress
 from pathlib import Path
 
 from ...base.errors import FencepostError, TransportError
@@ -37,8 +36,7 @@ class RunningNode:
         self.connection = LocalConnection(self.server.service, event_loop)
         self.submissions = Submissions(self.server, self.connection, event_loop, timeout_s=timeout_s)
         self._guard: asyncio.Task[None] | None = None
-        self._closing: asyncio.Task[None] | None = None
-        self._draining: asyncio.Task[None] | None = None
+        self.server.closers.append(self._end_submissions)
         _STARTED.add(self)
 
     async def start(self, patience: Patience) -> None:
@@ -49,37 +47,11 @@ class RunningNode:
         failure = await asyncio.shield(self.server.loop.failed)
         await self.submissions.end(as_error(failure))
 
-    async def close(self, *, hand_over: bool) -> None:
-        """Close the node within a bounded time. A second call also returns only once the node is closed.
-
-        Cancelling a call ends the hand-over early, but everything is still closed. The work has a task of its own,
-        because the caller may be a handler, which closing cancels.
-        """
-        if self._closing is None or self._closing.cancelled():
-            self._closing = asyncio.create_task(self._close(hand_over), name="fencepost-close")
-        try:
-            await asyncio.shield(self._closing)
-        except asyncio.CancelledError:
-            if self._draining is not None:
-                self._draining.cancel()
-            await asyncio.wait([self._closing])
-            if self._closing.cancelled():  # The program has cancelled all tasks of the loop.
-                await self.close(hand_over=False)
-            raise
-
-    async def _close(self, hand_over: bool) -> None:
-        try:
-            if hand_over and not self.server.loop.stopped:
-                self._draining = asyncio.create_task(self.server.drain())
-                with suppress(asyncio.CancelledError):
-                    await self._draining
-        finally:
-            # Stop the Raft loop first, so that it can fail each pending request with the correct outcome.
-            self.server.loop.stop()
-            await self.submissions.end(TransportError("the node was closed"))
-            if self._guard is not None:
-                self._guard.cancel()
-            await self.server.close()
+    async def _end_submissions(self) -> None:
+        """The Raft loop has stopped by now, and has failed each pending request with the correct outcome."""
+        if self._guard is not None:
+            self._guard.cancel()
+        await self.submissions.end(self.failure or TransportError("the node was closed"))
 
     @property
     def failure(self) -> FencepostError | None:
@@ -93,14 +65,14 @@ class RunningNode:
 
     def check(self) -> None:
         """Raise if the node has failed or was closed."""
-        if self._closing is not None or self.server.loop.stopped:  # A failure always stops the loop.
+        if self.server.closing.begun or self.server.loop.stopped:  # A failure always stops the loop.
             self.raise_if_failed()
             raise TransportError("the node was closed", next_step="create a new Node with the same data_dir")
 
 
 def is_in_use_here(data_dir: Path) -> bool:
     """Whether a node of this process has the directory and is not closing, so that waiting for it would be in vain."""
-    paths = [node.server.directory.path for node in list(_STARTED) if node._closing is None]
+    paths = [node.server.directory.path for node in list(_STARTED) if not node.server.closing.begun]
     return os.path.realpath(data_dir) in map(os.path.realpath, paths)
 
 

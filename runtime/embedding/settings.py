@@ -13,6 +13,7 @@ from ...base.logs import get_logger
 from ...base.settings import format_duration
 from ...base.times import Duration, duration_ns
 from ...base.units import SECOND
+from ...outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ...outbox.service.command_log import Lines
 from ...outbox.status import STALL_AFTER_NS
 from ..config.file import load, problems_of
@@ -80,6 +81,8 @@ class NodeSettings:
     """How long a finished command is remembered; 0 for no limit. The leader's setting applies."""
     retention_count: int = RETENTION_COUNT
     """The most finished commands to remember; 0 for no limit. Those of the last ten minutes are always kept."""
+    drain_timeout_s: Duration = DRAIN_TIMEOUT_NS / SECOND
+    """How long closing waits for async handlers before it cancels them. Plain ones get the rest of their timeout."""
     stall_after_s: Duration = STALL_AFTER_NS / SECOND
     """Due work that has not advanced for this long is not healthy. The leader's setting applies."""
 
@@ -117,6 +120,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
         ),
         outbox=OutboxConfiguration(
             retention_ns=duration_ns(settings.retention_s),
+            drain_timeout_ns=duration_ns(settings.drain_timeout_s),
             retention_count=_count(settings.retention_count),
             stall_after_ns=duration_ns(settings.stall_after_s),
         ),
@@ -179,6 +183,7 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "retained_entries": ("snapshots.retained", _count),
     "segment_bytes": ("storage.segment", lambda size: f"{int(_count(size))}B"),
     "retention_s": ("outbox.retention", _duration),
+    "drain_timeout_s": ("outbox.drain_timeout", _duration),
     "retention_count": ("outbox.retention_count", _count),
     "stall_after_s": ("outbox.stall_after", _duration),
 }

@@ -16,7 +16,7 @@ from typing import Any
 
 from ...base.errors import FencepostError
 from ...base.forks import handle_signal
-from ...outbox.dispatch.calls.runtime import ThreadRuntime
+from ...outbox.dispatch.calls.runtime import LoopRuntime
 from ...transport.descriptors import provide_descriptors
 from ..config.extensions import Extensions
 from ..config.settings import NodeConfiguration
@@ -47,7 +47,7 @@ async def run_node(
     handle_signal(signal.SIGHUP, hung_up.set)
     _provide_descriptors(configuration)
     # Run effects on the same type of event loop as the node's, because loop overhead dominates the cost of a call.
-    extensions = Extensions(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
+    extensions = Extensions(runtime=lambda loop, last: LoopRuntime(loop, last=last, new_loop=type(loop)))
     async with AsyncExitStack() as stack:
         systemd = stack.enter_context(closing(Notifier(os.environ)))
         try:
@@ -76,7 +76,7 @@ async def run_node(
         if node.loop.failed.done():
             error = node.loop.failed.result()
             return error.exit_code if isinstance(error, FencepostError) else 1
-        await node.drain()
+        await node.close(hand_over=True)
         return 0
 
 

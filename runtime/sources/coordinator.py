@@ -11,7 +11,7 @@ from ...api.status import RefusedRow, SourceStatus
 from ...base.errors import Busy
 from ...base.logs import get_logger
 from ...base.units import SECOND
-from ...outbox.dispatch.calls.runtime import ThreadRuntime
+from ...outbox.dispatch.calls.runtime import LoopRuntime
 from ...outbox.dispatch.coordinator import EffectsCoordinator
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.service.submissions import ClientService
@@ -58,7 +58,7 @@ class SourceCoordinator(LoopObserver):
         self._machine = machine
         self._cancellations: dict[str, Cancellations] = {}
         """By source, for the current term. They outlast a relay that a reload restarts."""
-        self._runtime: ThreadRuntime | None = None
+        self._runtime: LoopRuntime | None = None
         self._tenure: Tenure | None = None
         self._replacements_seen = -1
         self._known_effects: set[str] = set()
@@ -134,12 +134,12 @@ class SourceCoordinator(LoopObserver):
             self._relayed_before[name] += relay.progress.relayed
 
     @property
-    def runtime(self) -> ThreadRuntime:
+    def runtime(self) -> LoopRuntime:
         """The relays' thread, started on first use."""
         if self._runtime is None:
             loop = asyncio.get_running_loop()
             new_loop = type(loop) if type(loop).__module__ == "uvloop" else asyncio.new_event_loop
-            self._runtime = ThreadRuntime(loop, new_loop=new_loop)
+            self._runtime = LoopRuntime(loop, new_loop=new_loop)
         return self._runtime
 
     def _start(self, name: str, tenure: Tenure) -> None:

@@ -312,8 +312,12 @@ LIMITS = {
     "The process and its resources": [
         ("runtime.process.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
         ("outbox.dispatch.choosing.queue:BATCH_BYTES_MAX", "Payloads in one batch of effects", "A new batch starts"),
-        ("runtime.assembly:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
-        ("runtime.node:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
+        (
+            "outbox.dispatch.calls.timeouts:DRAIN_TIMEOUT_NS",
+            "Draining effects at shutdown (`drain_timeout`)",
+            "Left to the next leader",
+        ),
+        ("runtime.closing:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
         ("outbox.dispatch.calls.timeouts:ANSWER_TIMEOUT_S", "Claiming a resource", "Retried"),
         ("outbox.dispatch.resource_session:CLAIM_RETRY_MAX_S", "Delay between claims", ""),
         ("resources.sqlite.tables:REFUSALS_KEPT", "Rejected writes kept in SQLite", "Oldest dropped"),

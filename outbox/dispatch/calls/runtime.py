@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from operator import call
 from typing import Any, Protocol
 
 from ....base.errors import ResourceUnavailable
 from ....base.loop_thread import LoopThread
+from ....base.mailbox import Mailbox
 
 CLOSE_TIMEOUT_S = 2.0
 
@@ -34,7 +37,7 @@ class GuardedRuntime:
         self._asked_at: float | None = None
 
     def blocked_s(self) -> float:
-        """For how long the effects loop has not answered an earlier call of this method. 0 if it is the node's loop."""
+        """For how long the effects loop has not answered an earlier call of this method."""
         loop, asked_at = getattr(self._runtime, "loop", None), self._asked_at
         if asked_at is not None:
             return time.monotonic() - asked_at
@@ -51,29 +54,17 @@ class GuardedRuntime:
         await self._runtime.close()
 
 
-async def carry(
-    work: Callable[[], Coroutine[Any, Any, Any]], done: Completion, node_loop: asyncio.AbstractEventLoop
-) -> None:
-    """Run ``work`` on the current loop, and call ``done`` on the node's."""
-    result: Any = None
-    error: BaseException | None = None
-    try:
-        result = await work()
-    except BaseException as raised:  # Including cancellation: the caller must always get a completion.
-        error = raised
-    with suppress(RuntimeError):  # The node's loop has closed.
-        node_loop.call_soon_threadsafe(done, result, error)
+class LoopRuntime:
+    """Runs effects on ``loop``, which it borrows and leaves running, or else on a loop and thread of its own.
 
-
-class ThreadRuntime:
-    """Runs effects on a dedicated thread and event loop, with one round trip per batch.
-
-    ``last`` is run on that loop during close, because a connection must be closed on the loop that opened it.
+    The borrowed loop may be the node's. ``last`` is run on the effects loop during close, because a connection must be
+    closed on the loop that opened it.
     """
 
     def __init__(
         self,
         node_loop: asyncio.AbstractEventLoop,
+        loop: asyncio.AbstractEventLoop | None = None,
         *,
         last: Callable[[], Coroutine[Any, Any, None]] | None = None,
         new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
@@ -81,63 +72,51 @@ class ThreadRuntime:
         self._node_loop = node_loop
         self._last = last
         self._thread = LoopThread("fencepost-effects", new_loop=new_loop)
-        self.loop = self._thread.start()
+        self.loop = loop or self._thread.start()
+        self._to_effects: Callable[..., None] = call if loop is node_loop else Mailbox(self.loop).post
+        self._to_node: Callable[..., None] = call if loop is node_loop else Mailbox(node_loop).post
+        # A handler that submits a command wakes the node with its own context variables. No later call may get those.
+        self._context = contextvars.copy_context()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
+        self._ended = asyncio.Event()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        if self._closed:
-            # The node is stopping. Report the error through ``done``, because raising it would turn a clean stop into a
-            # failure.
+        if self._closed or self.loop.is_closed():
+            # Report the error through ``done``, because raising it would turn a clean stop into a failure.
             self._node_loop.call_soon(done, None, ResourceUnavailable("this node has stopped running effects"))
-            return
-        self.loop.call_soon_threadsafe(self._start, work, done)
-
-    def _start(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        task = self.loop.create_task(carry(work, done, self._node_loop))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        else:
+            self._to_effects(self._start, work, done)
 
     async def close(self) -> None:
-        async def cancel() -> None:
-            # Only the effects loop knows all tasks: it may not have started the latest ones when this is submitted.
-            for task in self._tasks:
-                task.cancel()
-            if self._tasks:
-                await asyncio.wait(self._tasks)
-
-        if not self._closed:  # Use the flag, because the thread could end right after a check that it is alive.
+        if not self._closed:
             self._closed = True
-            for step in filter(None, (cancel, self._last)):
-                ending = self._thread.submit(step())
-                with suppress(TimeoutError):  # A handler is blocking the loop. The thread is a daemon.
-                    async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                        await asyncio.wrap_future(ending)
-            self._thread.stop()
+            self._to_effects(self._start, self._wind_up, lambda *_: self._ended.set())
+        # If a handler blocks the loop or is slow to clean up, the winding up goes on. Our own thread is a daemon.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0 if self.loop.is_closed() else CLOSE_TIMEOUT_S):
+                await self._ended.wait()
 
+    # -- on the effects loop ------------------------------------------------------------------------
 
-class LocalRuntime:
-    """Runs effects on the node's own loop. For tests, and for applications whose handlers never block."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        task = self._loop.create_task(self._carry(work, done))
+    def _start(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
+        task = self._context.copy().run(self.loop.create_task, self._carry(work, done))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _carry(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         try:
             result = await work()
-        except BaseException as raised:
-            done(None, raised)
-            return
-        done(result, None)
+        except BaseException as error:  # Including cancellation: the caller must always get a completion.
+            self._to_node(done, None, error)
+        else:
+            self._to_node(done, result, None)
 
-    async def close(self) -> None:
-        for task in list(self._tasks):
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks, timeout=CLOSE_TIMEOUT_S)
+    async def _wind_up(self) -> None:
+        if others := self._tasks - {asyncio.current_task()}:
+            for task in others:
+                task.cancel()
+            await asyncio.wait(others)
+        if self._last is not None:
+            await self._last()
+        self._thread.stop()

@@ -11,6 +11,9 @@ from ....base.errors import ResourceUnavailable
 ANSWER_TIMEOUT_S = 10.0
 """The timeout of a claim or a fence lookup."""
 
+DRAIN_TIMEOUT_NS = 3_000_000_000
+"""How long a planned stop waits for running effects, by default."""
+
 ASK_TIMEOUT_S = 3.0
 """The timeout of a query that an operator is waiting for."""
 

@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from fencepost.base.errors import ResourceUnavailable
-from fencepost.outbox.dispatch.calls.runtime import EffectsRuntime, LocalRuntime, ThreadRuntime
+from fencepost.outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
 
 
 class Endings:
@@ -33,9 +33,9 @@ class Endings:
 
 
 MADE: dict[str, Callable[[asyncio.AbstractEventLoop], EffectsRuntime]] = {
-    "thread": ThreadRuntime,
-    "thread-uvloop": lambda loop: ThreadRuntime(loop, new_loop=uvloop.new_event_loop),
-    "local": LocalRuntime,
+    "thread": LoopRuntime,
+    "thread-uvloop": lambda loop: LoopRuntime(loop, new_loop=uvloop.new_event_loop),
+    "local": lambda loop: LoopRuntime(loop, loop),
 }
 
 
@@ -85,7 +85,7 @@ async def test_close_is_idempotent(runtime: EffectsRuntime) -> None:
 
 @pytest.mark.scenario("S40")
 async def test_a_handler_that_blocks_blocks_only_its_own_loop() -> None:
-    runtime = ThreadRuntime(asyncio.get_running_loop())
+    runtime = LoopRuntime(asyncio.get_running_loop())
     endings = Endings()
     release, started = threading.Event(), threading.Event()
 
@@ -108,7 +108,7 @@ async def test_a_handler_that_blocks_blocks_only_its_own_loop() -> None:
 async def test_completions_for_a_loop_that_is_gone_are_dropped() -> None:
     other = asyncio.new_event_loop()
     other.close()
-    runtime = ThreadRuntime(other)
+    runtime = LoopRuntime(other)
     ended = threading.Event()
 
     async def works() -> None:
@@ -121,7 +121,7 @@ async def test_completions_for_a_loop_that_is_gone_are_dropped() -> None:
 
 
 async def test_work_for_a_closed_runtime_fails_as_unavailable() -> None:
-    runtime = ThreadRuntime(asyncio.get_running_loop())
+    runtime = LoopRuntime(asyncio.get_running_loop())
     await runtime.close()
     heard: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
 
@@ -148,7 +148,7 @@ async def test_final_callback_runs_on_effects_loop_after_all_work() -> None:
         finally:
             await note("ended")
 
-    runtime = ThreadRuntime(asyncio.get_running_loop(), last=lambda: note("last"))
+    runtime = LoopRuntime(asyncio.get_running_loop(), last=lambda: note("last"))
     endings = Endings()
     runtime.run(endless, endings.done)
     await asyncio.to_thread(begun.wait, 20)
@@ -159,7 +159,7 @@ async def test_final_callback_runs_on_effects_loop_after_all_work() -> None:
 
 
 async def test_close_waits_for_work_that_its_loop_has_not_started_yet() -> None:
-    runtime = ThreadRuntime(asyncio.get_running_loop())
+    runtime = LoopRuntime(asyncio.get_running_loop())
     endings, release = Endings(), threading.Event()
 
     async def cleans_up() -> None:

@@ -124,7 +124,7 @@ async def test_a_program_that_cancels_all_its_tasks_during_the_close_releases_th
 
 
 async def test_a_log_that_is_still_being_written_keeps_the_directory_locked(tmp_path, monkeypatch):
-    monkeypatch.setattr("fencepost.runtime.node.CLOSE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("fencepost.runtime.closing.CLOSE_TIMEOUT_S", 0.1)
     settings, stalled, disk_answers = counting(tmp_path).settings_of("n1"), threading.Event(), threading.Event()
 
     def stall(descriptor):
