@@ -17,6 +17,8 @@ from ..common.server_url import MALFORMED, split_url
 from ..common.templates.template import NotBindable
 from ..common.tls import ClientTls
 
+CLOSE_TIMEOUT_S = 1.0
+
 
 class NotDelivered(Exception):
     """The request certainly reached no stream."""
@@ -170,11 +172,13 @@ class Connection:
                     return reply
 
     async def close(self) -> None:
-        # The library's close flushes first, which never ends if the server has stopped reading.
+        # The library's close flushes first, which never ends if the server has stopped reading. The transport is
+        # private, so the timeout has to do if a release of the library moves it.
         with suppress(AttributeError):
             self.client._transport._io_writer.transport.abort()
         with suppress(Exception):  # The library raises if the client never connected.
-            await self.client.close()
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await self.client.close()
 
 
 def _text(error: BaseException) -> str:

@@ -117,10 +117,11 @@ class Connector:
 def _set_keepalives(connection: Any, parameters: Mapping[str, str]) -> None:
     """Apply the URL's TCP keepalive parameters. Like libpq, skip options that the socket does not support.
 
-    This uses asyncpg's private attributes, because asyncpg has no public access to its socket.
+    This uses asyncpg's private attributes, because asyncpg has no public access to its socket. Without them, the
+    system's defaults apply.
     """
-    tcp = connection._transport.get_extra_info("socket")
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, AttributeError):
+        tcp = connection._transport.get_extra_info("socket")
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(int(parameters.get("keepalives", 1)) != 0))
         for name, option in _TCP_OPTIONS.items():
             if int(parameters.get(name, 0)) > 0 and hasattr(socket, option):

@@ -1,10 +1,10 @@
-"""One HTTP connection: uvicorn's protocol, with the limits that uvicorn leaves to a reverse proxy.
+"""One HTTP connection: httptools parses it, within the limits that web servers leave to a reverse proxy.
 
-The HTTP port shares its event loop with Raft, and anyone who can reach the port can send to it. uvicorn parses all the
-input it is given, without a limit on headers, pipelining or time. One client could therefore exhaust the node's memory,
-or keep the loop busy until heartbeats are late and the leader is deposed.
+The HTTP port shares its event loop with Raft, and anyone who can reach the port can send to it. The parser takes all
+the input it is given, without a limit on headers, pipelining or time. One client could therefore exhaust the node's
+memory, or keep the loop busy until heartbeats are late and the leader is deposed.
 
-To prevent that, input goes into this module's own buffer, and three rules always hold. First, uvicorn receives one
+To prevent that, input goes into this module's own buffer, and three rules always hold. First, the parser receives one
 request at a time: the head only once it is complete and within the limits, then the body, and nothing more until the
 response has been written. This also keeps pipelined responses in order. Second, the buffer is bounded, because reading
 from the socket pauses while it is full. Third, a connection that is waiting for its client has a deadline, which the
@@ -15,28 +15,26 @@ Untrusted input is parsed only when the port gives the connection a turn, which 
 unauthenticated clients can take.
 
 Prepared requests are a fast path for submissions. If a request has the same head as the previous one, apart from its
-length and idempotency key, it goes straight to a handler and bypasses uvicorn and the ASGI application.
+length and idempotency key, it goes straight to a handler and bypasses the parser and the ASGI application.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 from collections.abc import Callable
-from http import HTTPStatus
 from math import inf
-from typing import Any, NoReturn, Protocol, cast
+from typing import Any, NoReturn, Protocol
+from urllib.parse import unquote
 
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from starlette.requests import ClientDisconnect
-from starlette.types import ASGIApp, Receive, Scope, Send
-from uvicorn import Config
-from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
-from uvicorn.server import ServerState
+from starlette.types import ASGIApp, Scope
 
 from ...base.logs import get_logger
 from ..tls.node import NodeTls
 from ..tls.server import ServerLayer
+from .exchange import Exchange, Headers, response_head
 from .messages import CONNECTION, HttpAnswer, problem
 
 HEAD_BYTES_MAX = 16 << 10
@@ -56,62 +54,23 @@ _ONCE = frozenset({b"host", b"content-length", b"content-type", b"authorization"
 _PREPARED_BYTES_MAX = 2 << 10
 _VARYING = re.compile(rb"\n((?i:content-length|idempotency-key)): ([ -~]*)\r(?=\n)")
 _UPGRADE = re.compile(rb"\r\nupgrade:[^\r\n]*", re.IGNORECASE)
-"""The Upgrade header is removed from requests, because uvicorn drops the body of a request that has one.
+"""The Upgrade header is removed from requests, because the parser drops the body of a request that has one.
 
 Java's HTTP client sends the header by default.
 """
-_OWN_HEADER = re.compile(
-    rb"\n(x-fencepost-\w+|content-type|content-length|cache-control|connection|allow|retry-after|idempotent-replayed):"
-)
 _LOG = get_logger("fencepost.http")
-_SILENT = logging.Logger("uvicorn", logging.CRITICAL)
-"""A logger that discards everything. Otherwise uvicorn would log every malformed request in the host program's log."""
 
 
 def last_response(answer: HttpAnswer) -> bytes:
-    lines = [f"HTTP/1.1 {answer.status} {HTTPStatus(answer.status).phrase}".encode(), b"Connection: close"]
-    lines += [name.title() + b": " + value for name, value in answer.raw_headers()]
-    return b"\r\n".join([*lines, b"", answer.body])
-
-
-class _Wire:
-    """The transport as uvicorn sees it. Sends the head of a response with its body, which saves a system call."""
-
-    def __init__(self, connection: HttpConnection, transport: asyncio.Transport) -> None:
-        self._connection = connection
-        self._write = transport.write
-        self._head = b""
-        self.get_extra_info = transport.get_extra_info
-        self.is_closing = transport.is_closing
-        self.close = connection.finish
-        self.resume_reading = connection.resume_soon
-
-    def pause_reading(self) -> None:
-        """Do nothing: the connection checks ``flow.read_paused`` before it feeds the parser."""
-
-    def write(self, data: bytes) -> None:
-        connection = self._connection
-        if connection.responded or not connection.cycle.response_started:
-            self.flush(data)
-            return
-        connection.responded = True
-        # uvicorn sends header names in lower case. Capitalise them for health probes and the proxy, because scripts
-        # match those headers case-sensitively.
-        is_api = connection.trusted and connection.port.public
-        self._head = data if is_api else _OWN_HEADER.sub(lambda found: found[0].title(), data)
-
-    def flush(self, more: bytes = b"") -> None:
-        data, self._head = self._head + more, b""
-        if data and not self.is_closing():
-            self._write(data)
+    headers = [(b"Connection", b"close"), *((name.title(), value) for name, value in answer.raw_headers())]
+    return response_head(answer.status, headers) + answer.body
 
 
 class Port(Protocol):
     """What a connection needs of the ``HttpPort`` that accepted it."""
 
     app: ASGIApp
-    config: Config
-    state: ServerState
+    tasks: set[asyncio.Task[Any]]
     tls: NodeTls | None
     public: bool
     body_bytes_max: int
@@ -124,24 +83,26 @@ class Port(Protocol):
     def throttle(self, connection: HttpConnection) -> None: ...
 
 
-class HttpConnection(HttpToolsProtocol):
+class HttpConnection(asyncio.Protocol):
     """One connection. The application finds it in ``scope[CONNECTION]``."""
 
-    tasks: set[asyncio.Task[Any]]
-
     def __init__(self, port: Port) -> None:
-        super().__init__(port.config, port.state, {})
-        self.app, self.logger, self.access_log = self._serve, _SILENT, False
+        self.loop = asyncio.get_running_loop()
+        self.tasks = port.tasks
         self.port = port
         self.trusted = not port.public
         self.new = True
-        self.responded = False
+        self.writable = asyncio.Event()
+        self.writable.set()
         self.over: asyncio.Future[None] = self.loop.create_future()
         self.prepared: Callable[[bytes | None, bytes], bool] | None = None
         self.on_lost: Callable[[], object] | None = None
         """Called if the client disconnects before the current request is answered."""
-        self._buffer = self._head = b""
-        self._receiving = self._serving = self._chunked = self._keeps = False
+        self._parser = HttpRequestParser(self)
+        self._exchange = Exchange(self, "", expects_continue=False)
+        self._headers: Headers = []
+        self._buffer = self._head = self.url = b""
+        self._receiving = self._serving = self._chunked = False
         self._ending = self._paused = self._queued = self._eof = False
         self._body_left = self._reads = 0
         self._expires = self._stalls = inf
@@ -156,6 +117,10 @@ class HttpConnection(HttpToolsProtocol):
         """Whether the client's TLS hello has arrived and is still queued for processing."""
         return isinstance(self.socket, ServerLayer) and self.socket.stage == 1
 
+    @property
+    def serves_api(self) -> bool:
+        return self.trusted and self.port.public
+
     def trust(self) -> None:
         """Record that the caller is authorized, so that this request and the next are not throttled."""
         self.trusted = True
@@ -166,16 +131,22 @@ class HttpConnection(HttpToolsProtocol):
 
     # -- asyncio.Protocol ---------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as in uvicorn
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # It is a stream.
         self.socket = transport
-        self._wire = _Wire(self, transport)
-        super().connection_made(cast(asyncio.Transport, self._wire))
+        peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        self._scope: Scope = {
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.3"},
+            "scheme": "https" if transport.get_extra_info("sslcontext") else "http",
+            "client": peer[:2] if peer else None,
+            "server": own[:2] if own else None,
+            "root_path": "",
+        }
         self._expires = self.loop.time() + REQUEST_TIMEOUT_S
         self.port.entered(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._end()
-        super().connection_lost(exc)
         self.port.left(self)
         self.over.set_result(None)
         if self.on_lost is not None:
@@ -188,18 +159,18 @@ class HttpConnection(HttpToolsProtocol):
             self._buffer += data
         self._resume()
 
-    def eof_received(self) -> bool:  # type: ignore[override]  # uvicorn's returns None
+    def eof_received(self) -> bool:
         """Keep the connection open: a client that has closed its sending side may still await its response."""
         self._eof = True
         return not self._ending and (bool(self._buffer) or not self.idle)
 
     def pause_writing(self) -> None:
         self._stalls = self.loop.time() + REQUEST_TIMEOUT_S
-        super().pause_writing()
+        self.writable.clear()
 
     def resume_writing(self) -> None:
         self._stalls = inf
-        super().resume_writing()
+        self.writable.set()
 
     # -- input --------------------------------------------------------------------------------------
 
@@ -222,14 +193,20 @@ class HttpConnection(HttpToolsProtocol):
     def _read(self) -> None:
         if self._buffer and not self._serving:
             self._read_head()
-        if self._buffer and self._receiving and not self.flow.read_paused:
+        if self._buffer and self._receiving and not self._exchange.is_full:
             if self._chunked:
                 self._read_chunks()
             else:
                 body, self._buffer = self._buffer[: self._body_left], self._buffer[self._body_left :]
                 self._body_left -= len(body)
-                super().data_received(body)
+                self._parse(body)
         self._regulate()
+
+    def _parse(self, data: bytes) -> None:
+        try:
+            self._parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade):
+            self._reject(400, "the request is not valid HTTP/1.1")
 
     def _regulate(self) -> None:
         paused = self._queued or len(self._buffer) >= HEAD_BYTES_MAX + 4
@@ -249,7 +226,8 @@ class HttpConnection(HttpToolsProtocol):
             self._reject(431, f"{count} headers; the limit is {HEADERS_MAX}")
         elif not self._read_prepared(end + 4):
             self._head, self._buffer, self.prepared = buffer[: end + 4], buffer[end + 4 :], None
-            super().data_received(_UPGRADE.sub(b"", self._head))
+            self.url, self._headers = b"", []
+            self._parse(_UPGRADE.sub(b"", self._head))
             if not self._serving:
                 self._reject(400, "the request is empty")
 
@@ -259,10 +237,10 @@ class HttpConnection(HttpToolsProtocol):
         for _ in range(_CHUNK_LINES_PER_TURN):
             end = buffer.find(b"\n", start) + 1 or len(buffer)
             self._body_left -= end - start
-            if self._body_left < 0 or len(self.headers) > HEADERS_MAX:
+            if self._body_left < 0 or len(self._headers) > HEADERS_MAX:
                 self._reject(413, f"the body is too long; the limit is {self.port.body_bytes_max} bytes")
             else:
-                super().data_received(buffer[start:end])
+                self._parse(buffer[start:end])
             if self._ending:
                 return
             start = end
@@ -283,12 +261,14 @@ class HttpConnection(HttpToolsProtocol):
         self._template = _VARYING.split(self._head)
         self._names = [name.lower() for name in self._template[1::3]]
         del self._template[2::3]
-        parsed = [name for name, _ in self.scope["headers"] if name in (b"content-length", b"idempotency-key")]
-        if parsed == self._names and b"content-length" in parsed and not self.expect_100_continue:
+        parsed = [
+            name for name, _ in self._scope["headers"] if name in (b"content-length", b"idempotency-key", b"expect")
+        ]
+        if parsed == self._names and b"content-length" in parsed:
             self.prepared = handler
 
     def _read_prepared(self, start: int) -> bool:
-        if self.prepared is None or self.flow.write_paused:
+        if self.prepared is None or not self.writable.is_set():
             return False
         parts = _VARYING.split(self._buffer[:start])
         values = dict(zip(self._names, parts[2::3], strict=False))
@@ -303,34 +283,44 @@ class HttpConnection(HttpToolsProtocol):
         self._buffer, self._serving, self._expires = self._buffer[end:], True, inf
         return True
 
-    def respond(self, status: int, headers: list[tuple[bytes, bytes]], body: bytes) -> None:
-        self._wire.flush(b"%b%b\r\n\r\n%b" % (STATUS_LINE[status], b"\r\n".join(map(b": ".join, headers)), body))
-        self._await_request()
+    def respond(self, status: int, headers: Headers, body: bytes) -> None:
+        self.write(response_head(status, headers) + body)
+        self.answered(close=False)
 
-    # -- uvicorn's callbacks ------------------------------------------------------------------------
+    # -- the parser's callbacks ---------------------------------------------------------------------
+
+    def on_url(self, part: bytes) -> None:
+        self.url += part
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._headers.append((name.lower(), value.rstrip(b" \t")))
 
     def on_headers_complete(self) -> None:
-        self._check_head()
-        super().on_headers_complete()
-        self.headers = []  # Trailers must not become headers.
+        values, version = dict(self._headers), self._parser.get_http_version()
+        self._check_head(values, version)
+        method, (path, _, query) = self._parser.get_method().decode(), self.url.partition(b"?")
+        self._scope.update(method=method, http_version=version, headers=self._headers)
+        self._scope.update(path=unquote(path.decode()), raw_path=path, query_string=query)
+        self._headers = []  # Trailers must not become headers.
         self._receiving = self._serving = True
-        # Turn keep-alive off until the whole body has arrived. If the response is sent earlier, the connection must
-        # close.
-        self._keeps, self.cycle.keep_alive = self.cycle.keep_alive, False
+        self._exchange = Exchange(self, method, expects_continue=bool(values.get(b"expect")))
+        task = self.loop.create_task(self._serve({**self._scope, CONNECTION: self}, self._exchange))
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
 
-    def _check_head(self) -> None:
-        values, version = dict(self.headers), self.parser.get_http_version()
+    def _check_head(self, values: dict[bytes, bytes], version: str) -> None:
+        target = self.url
         # Reject a URL with "#": real clients never send one, and an API behind the proxy could cut the path there.
-        if version not in ("1.1", "1.0") or self.url[:1] != b"/" or b"#" in self.url or not self.url.isascii():
+        if version not in ("1.1", "1.0") or target[:1] != b"/" or b"#" in target or not target.isascii():
             self._stop_parser(400, "the request line is not METHOD /path HTTP/1.1")
-        if len(values) < len(self.headers):
-            names = [name for name, _ in self.headers]
+        if len(values) < len(self._headers):
+            names = [name for name, _ in self._headers]
             for name in values:
                 if (name in _ONCE or name.startswith(b"x-fencepost-")) and names.count(name) > 1:
                     self._stop_parser(400, f"the header {name.decode()} appears twice")
         if b"host" not in values and version == "1.1":
             self._stop_parser(400, "HTTP/1.1 requires a Host header")
-        if values.get(b"expect") and not self.expect_100_continue:
+        if values.get(b"expect", b"").lower() not in (b"", b"100-continue"):
             self._stop_parser(417, "only Expect: 100-continue is supported")
         self._chunked = b"transfer-encoding" in values
         if self._chunked and not (self.port.public and values[b"transfer-encoding"].lower() == b"chunked"):
@@ -344,21 +334,23 @@ class HttpConnection(HttpToolsProtocol):
         self._reject(status, why)
         raise ValueError(why)
 
-    def send_400_response(self, msg: str) -> None:
-        self._reject(400, "the request is not valid HTTP/1.1")
+    def on_body(self, data: bytes) -> None:
+        self._exchange.add_body(data)
 
     def on_message_complete(self) -> None:
-        super().on_message_complete()
         self._receiving, self._expires = False, inf
-        self.cycle.keep_alive = self._keeps and not self.responded
+        self._exchange.end_body(keep_alive=self._scope["http_version"] == "1.1" and self._parser.should_keep_alive())
 
-    def on_response_complete(self) -> None:
-        self._wire.flush()
-        self.flow.resume_reading()
-        self._await_request()
+    # -- responses ----------------------------------------------------------------------------------
 
-    def _await_request(self) -> None:
-        self._serving = self.responded = False
+    def write(self, data: bytes) -> None:
+        if data and not self.socket.is_closing():
+            self.socket.write(data)
+
+    def answered(self, *, close: bool) -> None:
+        if close:
+            self.finish()
+        self._serving = False
         self._reads, self.on_lost = 0, None
         if self._ending:
             return
@@ -368,29 +360,32 @@ class HttpConnection(HttpToolsProtocol):
         elif self._eof:
             self.finish()
 
-    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
-        scope[CONNECTION] = self
+    async def _serve(self, scope: Scope, exchange: Exchange) -> None:
         self.trusted = not self.port.public
         try:
-            await self.port.app(scope, receive, send)
+            await self.port.app(scope, exchange.receive, exchange.send)
         except ClientDisconnect:
             pass
         except Exception as error:  # A handler bug must not end the node or the connection.
             _LOG.error("http_handler_failed", method=scope["method"], path=scope["path"], exc_info=error)
-            if not self.cycle.response_started:
-                await problem(500, "INTERNAL", f"{type(error).__name__} while answering")(scope, receive, send)
+            if not exchange.responded:
+                answer = problem(500, "INTERNAL", f"{type(error).__name__} while answering")
+                await answer(scope, exchange.receive, exchange.send)
+        finally:
+            if not exchange.over:
+                self._reject(500, "the request was not answered", "INTERNAL")
 
     # -- closing ------------------------------------------------------------------------------------
 
     def _end(self) -> None:
         self._ending, self._serving, self._buffer = True, False, b""
-        if self.cycle is not None:
-            self.cycle.disconnected = True
-            self.cycle.message_event.set()
+        self._exchange.end()
+        self.writable.set()
 
-    def _reject(self, status: int, why: str) -> None:
-        if not (self._ending or self.responded):
-            self._wire.flush(last_response(problem(status, "FRAME_INVALID", why)))
+    def _reject(self, status: int, why: str, code: str = "FRAME_INVALID") -> None:
+        responding = self._exchange.responded and not self._exchange.over
+        if not (self._ending or responding):
+            self.write(last_response(problem(status, code, why)))
         self._receiving = True
         self.finish()
 
@@ -398,7 +393,6 @@ class HttpConnection(HttpToolsProtocol):
         """Close once the response has been sent."""
         if self._ending:
             return
-        self._wire.flush()
         self._end()
         if self._receiving and not self._eof and not self.socket.is_closing():
             if self.port.tls is None:

@@ -7,10 +7,9 @@ import socket
 from collections import deque
 from ipaddress import ip_address
 from math import inf
+from typing import Any
 
 from starlette.types import ASGIApp
-from uvicorn.config import Config
-from uvicorn.server import ServerState
 
 from ...base.errors import Busy, FencepostError
 from ...base.logs import get_logger
@@ -64,11 +63,7 @@ class HttpPort(Acceptor):
         self.public = public
         self.exposed = False
         """Whether the port is bound to a non-loopback address."""
-        # log_config=None leaves the host program's logging alone.
-        self.config = Config(
-            app, http=HttpConnection, ws="none", lifespan="off", interface="asgi3", log_config=None, workers=1
-        )
-        self.state = ServerState()
+        self.tasks: set[asyncio.Task[Any]] = set()
         self.open: dict[HttpConnection, None] = {}
         self.allowance = 0.0
         self._allowance_at = self._accept_at = -inf
@@ -88,10 +83,10 @@ class HttpPort(Acceptor):
         await super().close()
         for connection in list(self.open):
             connection.abort()
-        for pending in (self._sweeper, self._releaser, *self.state.tasks):
+        for pending in (self._sweeper, self._releaser, *self.tasks):
             if pending is not None:
                 pending.cancel()
-        await self._wait_closed([*(connection.over for connection in self.open), *self.state.tasks])
+        await self._wait_closed([*(connection.over for connection in self.open), *self.tasks])
 
     def _accept(self, listening: socket.socket) -> None:
         """Accept connections, but pause during a flood. Otherwise new connections would evict each other unserved."""

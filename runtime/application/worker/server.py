@@ -88,11 +88,13 @@ class WorkerServer(uvicorn.Server):
         await asyncio.sleep(HANDSHAKE_S)
         while queue.poll(0):  # noqa: ASYNC110  # The event loop accepts them, and offers no event for an empty queue.
             await asyncio.sleep(0.01)
-        for server in self.servers:
+        # uvicorn does not document these two attributes. Without them, the server waits for the whole time.
+        connections = getattr(getattr(self, "server_state", None), "connections", True)
+        for server in getattr(self, "servers", ()):
             server.close()
         deadline = time.monotonic() + LINGER_S
         while time.monotonic() < deadline:
             await asyncio.sleep(0.05)
-            if not self.server_state.connections:
+            if not connections:
                 break
         await super().shutdown(sockets)  # This closes the idle connections, and waits for the running calls.

@@ -1,4 +1,4 @@
-"""The limits that the HTTP port adds to uvicorn."""
+"""The HTTP port: its limits, and how it frames responses."""
 
 from __future__ import annotations
 
@@ -308,3 +308,28 @@ async def test_untrusted_connections_wait_and_are_evicted_while_a_trusted_one_is
                     await read_answer(reader)
         assert served == ["/b"] * 51
         assert len(server.open) <= 3
+
+
+@pytest.mark.parametrize(
+    ("headers", "begins", "ends"),
+    [
+        ([], b"HTTP/1.1 200", b"chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n"),
+        ([(b"content-length", b"3")], b"HTTP/1.1 200", b"\r\n\r\nabc"),
+        ([(b"content-length", b"2")], b"HTTP/1.1 200", b"\r\n\r\nab"),
+        ([(b"a", b"b\r\nc: d")], b"HTTP/1.1 500", b"}"),
+        (None, b"HTTP/1.1 500", b"}"),
+    ],
+)
+async def test_a_response_is_framed_correctly_or_cut_off(headers, begins, ends):
+    async def app(scope, receive, send):
+        if headers is not None:
+            await send({"type": "http.response.start", "status": 200, "headers": headers})
+            for part in (b"ab", b"", b"c"):
+                await send({"type": "http.response.body", "body": part, "more_body": part != b"c"})
+
+    async with serving() as server, connected(server) as (reader, writer):
+        server.app = app
+        writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        response = await reader.read()
+    assert response.startswith(begins)
+    assert response.removesuffix(b"\n").endswith(ends.removesuffix(b"\n"))
