@@ -115,18 +115,22 @@ class ServerSettings(ResourceSettings):
             yield "url_env", f'missing: the environment variable that holds the address, or url = "{self.example_url}"'
         if not self.url:
             return
-        if is_malformed(self.url):
+        if is_malformed(url := self.standard_url(self.url)):
             yield "url", f"not an address: it {MALFORMED}"
-        elif (parts := split_url(self.url)).scheme not in self.schemes and self.schemes:
+        elif (parts := split_url(url)).scheme not in self.schemes and self.schemes:
             yield "url", f"must begin with {self.schemes[0]}://" + did_you_mean(parts.scheme, self.schemes)
         elif parts.password is not None or "password=" in parts.query:
             yield "url", HOLDS_PASSWORD
 
+    def standard_url(self, url: str) -> str:
+        """Rewrite a URL from the other spellings that this kind accepts."""
+        return url
+
     def address(self, environment: Mapping[str, str]) -> str:
         """The URL to connect to. Raises :class:`ConfigurationError`, which does not quote it."""
         if not self.url_env:
-            return self.url
-        url = self.secret(environment, self.url_env)
+            return self.standard_url(self.url)
+        url = self.standard_url(self.secret(environment, self.url_env))
         if is_malformed(url):
             raise malformed(self.name, f"the url in {self.url_env}")
         if split_url(url).scheme not in self.schemes and self.schemes:

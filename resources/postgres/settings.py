@@ -17,7 +17,7 @@ from .connection import PostgresBounds
 from .effect import PostgresEffect, Statement
 from .tables import Dedupe
 from .tls import ssl_mode
-from .url import SCHEMES, UnusableUrl, parse
+from .url import SCHEMES, UnusableUrl, parse, standardised
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,6 +59,9 @@ class Settings(TlsSettings, ServerSettings):
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
         return PostgresResource(self, cluster_id, environment)
 
+    def standard_url(self, url: str) -> str:
+        return standardised(url)
+
     def address(self, environment: Mapping[str, str]) -> str:
         url = super().address(environment)
         if why := self._unusable(url):
@@ -78,7 +81,7 @@ class Settings(TlsSettings, ServerSettings):
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield from super().validate(table)
-        if not is_malformed(self.url) and (why := self._unusable(self.url)):
+        if not is_malformed(url := standardised(self.url)) and (why := self._unusable(url)):
             yield "url", why
         if self.lock_timeout_ns <= self.idle_timeout_ns:
             idle, lock = format_duration(self.idle_timeout_ns), format_duration(self.lock_timeout_ns)

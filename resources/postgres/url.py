@@ -1,5 +1,7 @@
 """Reads a PostgreSQL URL as libpq does (manual, Connection Strings and Parameter Key Words).
 
+It also takes the spellings of SQLAlchemy, dj-database-url and django-environ, so that one URL serves all.
+
 asyncpg knows only some of libpq's parameters, and sends the others to the server as settings. This module applies each
 parameter, ignores it if it makes no difference, or refuses it by name. It never ignores a parameter that protects the
 connection.
@@ -12,12 +14,15 @@ import os
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
-from urllib.parse import unquote, unquote_plus
+from urllib.parse import quote, unquote, unquote_plus
 
 from ..common.server_url import MALFORMED, is_malformed, split_url
 
 _SQLALCHEMY_DRIVERS = ("asyncpg", "pg8000", "psycopg", "psycopg_async", "psycopg2", "psycopg2cffi")
 SCHEMES = ("postgresql", "postgres", *(f"postgresql+{driver}" for driver in _SQLALCHEMY_DRIVERS))
+_SCHEME_OF_DJANGO = re.compile(r"^(pg?sql|postgis|timescale(gis)?|prometheus_post(gresql|gis))://")
+_CREDENTIALS = re.compile(r"([\w+]+://)([^:/]*(?::[^@]*(?:@[^@/?#]*)*)?)(@.*)")
+_SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 
 _ANY, _INTEGER, _TLS_VERSION = "(?s).*", "-?[0-9]{1,9}", r"TLSv1(\.[123])?"
 _SUPPORTED = {
@@ -26,7 +31,7 @@ _SUPPORTED = {
     **dict.fromkeys(("connect_timeout", "tcp_user_timeout", "keepalives"), _INTEGER),
     **dict.fromkeys(("keepalives_idle", "keepalives_interval", "keepalives_count"), _INTEGER),
     **dict.fromkeys(("ssl_min_protocol_version", "ssl_max_protocol_version"), _TLS_VERSION),
-    "sslmode": "disable|allow|prefer|require|verify-ca|verify-full",
+    "sslmode": "|".join(_SSL_MODES),
     "sslnegotiation": "postgres|direct",
     "sslcertmode": "disable|allow",
     "gsslib": "gssapi|sspi",
@@ -43,9 +48,14 @@ _SUPPORTED = {
     **dict.fromkeys(("application_name", "fallback_application_name", "prepared_statement_cache_size"), _ANY),
 }
 """The libpq parameters that this module knows, each with a pattern for the values that it supports."""
-_OF_DJANGO = ("conn_max_age", "conn_health_checks", "atomic_requests", "autocommit", "disable_server_side_cursors")
-"""What the URL parsers for Django turn into its own settings."""
-_RENAMED = {"database": "dbname", "currentSchema": "search_path"}
+_OF_FRAMEWORKS = (
+    *("conn_max_age", "conn_health_checks", "atomic_requests", "autocommit", "disable_server_side_cursors"),
+    *("pool", "isolation_level", "server_side_binding", "prepare_threshold", "plugin", "async_fallback"),
+    *("timeout", "command_timeout", "tcp_keepalive"),
+    *("statement_cache_size", "max_cached_statement_lifetime", "max_cacheable_statement_size"),
+)
+"""The options with which Django, SQLAlchemy and their drivers tune the application's own connections."""
+_RENAMED = {"database": "dbname", "currentSchema": "search_path", "assume_role": "role"}
 _UNSUPPORTED = re.compile(r"require_auth|requirepeer|scram_\w+_key|oauth_\w+")
 _AUTHENTICATE_THE_SERVER = ("channel_binding", "gssencmode", "require_auth")
 _SSL_SWITCH = {"true": "require", "1": "require", "false": "disable", "0": "prefer"}
@@ -78,6 +88,14 @@ class Host(NamedTuple):
         return f"{self.address}:{self.port}"
 
 
+def standardised(url: str) -> str:
+    """Replace a scheme that only Django knows, and encode a user and password that the frameworks take unencoded."""
+    url = _SCHEME_OF_DJANGO.sub("postgresql://", url)
+    if is_malformed(url) and (found := _CREDENTIALS.fullmatch(url)):
+        return found[1] + quote(found[2], safe="%:", errors="surrogateescape") + found[3]
+    return url
+
+
 def parse(url: str) -> dict[str, str]:
     """The parameters that the URL itself gives, by libpq's names. Raises :class:`UnusableUrl`."""
     if is_malformed(url):
@@ -88,20 +106,31 @@ def parse(url: str) -> dict[str, str]:
     given = {"user": unquote(user), "password": unquote(password), "dbname": unquote(parts.path[1:])}
     names, ports = zip(*map(_split_host, hosts.split(",")), strict=True)
     given |= {"host": unquote(",".join(names)), "port": ",".join(ports) if any(ports) else ""}
-    by_sqlalchemy, query = "+" in parts.scheme, dict[str, str]()
-    for pair in filter(None, parts.query.split("&")):
+    if parts.path.startswith("//"):  # django-environ has the socket's directory in the path.
+        given["host"], _, given["dbname"] = given["dbname"].rpartition("/")
+    given |= _query(parts.query, by_sqlalchemy="+" in parts.scheme)
+    if socket := given.pop("unix_sock", ""):  # pg8000 names the socket itself.
+        given["host"], _, given["port"] = socket.partition("/.s.PGSQL.")
+    return _checked({name: value for name, value in given.items() if value or not _is_for_client(name)})
+
+
+def _query(text: str, *, by_sqlalchemy: bool) -> dict[str, str]:
+    query: dict[str, str] = {}
+    for pair in filter(None, text.split("&")):
         name, separator, value = pair.partition("=")
         if not separator:
             raise UnusableUrl("has a parameter without a value; write & in a value as %26")
         # A plus sign is ambiguous: libpq reads it literally, but libraries that build URLs write it for a space.
         value = unquote(value) if name in _SUPPORTED and not by_sqlalchemy else unquote_plus(value)
         name = _RENAMED.get(name) or unquote(name)
-        if name.lower() in _OF_DJANGO:
+        if name.lower() in _OF_FRAMEWORKS:
             continue
-        if name in ("ssl", "requiressl"):
-            name, value = "sslmode", _SSL_SWITCH.get(value.lower(), value)
         query[name] = f"{query[name]},{value}" if by_sqlalchemy and name == "host" and name in query else value
-    return _checked({name: value for name, value in (given | query).items() if value or not _is_for_client(name)})
+    switches = [query.pop(name) for name in ("ssl", "requiressl", "ssl_require") if name in query]
+    if modes := list(filter(None, [query.get("sslmode"), *(_SSL_SWITCH.get(each.lower(), each) for each in switches)])):
+        # Of several ways to ask for TLS, the strictest counts. An unknown one is kept, so that it is refused.
+        query["sslmode"] = max(modes, key=lambda mode: (*_SSL_MODES, mode).index(mode))
+    return query
 
 
 def with_defaults(given: Mapping[str, str]) -> dict[str, str]:

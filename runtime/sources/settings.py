@@ -22,7 +22,7 @@ from ...resources.common.shared_settings import VARIABLE, ServerSettings
 from ...resources.common.tls import TlsFiles
 from .table import Location, Table
 
-_SQLITE_URL = re.compile(r"sqlite[+\w]*://(/|$|:memory:)")
+_SQLITE_URL = re.compile(r"(?:prometheus_)?(?:sqlite[+\w]*|spatialite)://(?:[\w.]*/(?P<path>[^?]*)|$|:memory:)")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,10 +113,10 @@ class UrlSource(PostgresSource):
     def resolved(self, environment: Mapping[str, str]) -> SourceSettings:
         with as_source(self.name):
             url = self._server().secret(environment, self.url_env) if self.url_env else self.url
-        if not _SQLITE_URL.match(url):
+        if not (found := _SQLITE_URL.match(url)):
             return self._as(PostgresSource)
         # The path follows the third slash. Like the application, the node takes it from its current directory.
-        path = unquote(url.partition(":///")[2].partition("?")[0].removeprefix("file:"))
+        path = unquote((found["path"] or "").removeprefix("file:"))
         if path in ("", ":memory:") or "mode=memory" in url:
             raise ConfigurationError(f"source {self.name!r}: its url names no file, as sqlite:///shop.db does")
         return self._as(SqliteSource, path=Path(path).absolute())

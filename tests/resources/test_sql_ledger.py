@@ -164,10 +164,8 @@ def test_check_config_judges_sql_as_the_node_does(tmp_path, kind, sql, problems)
     assert len(check_definitions(configuration)[0]) == problems
 
 
-@pytest.mark.parametrize(
-    "password", ["hunter#2", "hunter/2", "hunter?2", "2@hunter", "[hunter]", "12/hunter", "12?hunter"]
-)
-def test_an_unencoded_password_is_explained_and_not_shown(password):
+@pytest.mark.parametrize("password", ["2@hunter/2", "2@hunter#2", "2@hunter?2"])
+def test_a_password_that_no_framework_could_read_is_explained_and_not_shown(password):
     resource = Settings(name="db", url_env="URL")
     with pytest.raises(ConfigurationError, match="%23") as caught:
         resource.address({"URL": f"postgresql://shop:{password}@127.0.0.1:5432/shop"})

@@ -4,10 +4,14 @@ import asyncio
 import socket
 from contextlib import closing
 
+import dj_database_url
+import environ
 import psycopg
 import pytest
+import sqlalchemy
 
 from fencepost.base.errors import ConfigurationError, ResourceUnavailable
+from fencepost.resources.common.server_url import place_of
 from fencepost.resources.common.tls import TlsFiles
 from fencepost.resources.postgres.connection import PostgresBounds, PostgresConnection
 from fencepost.resources.postgres.settings import Settings
@@ -48,6 +52,7 @@ def test_no_parameter_of_libpq_is_taken_for_a_server_setting():
         ("postgresql://a,[::1]:2/d", ["a:5432", "::1:2"]),
         ("postgresql:///d?host=a,::1&port=7", ["a:7", "::1:7"]),
         ("postgresql+psycopg2:///d?host=a:1&host=b:2", ["a:1", "b:2"]),
+        ("postgresql+pg8000:///d?unix_sock=/cloudsql/p:r:i/.s.PGSQL.7", ["/cloudsql/p:r:i:7"]),
         ("postgresql://a:1/d?hostaddr=127.0.0.2", ["127.0.0.2:1"]),
     ],
 )
@@ -104,8 +109,44 @@ def test_client_parameters_and_server_settings_take_effect(pg, postgres, scheme)
 
 
 def test_the_options_in_a_url_for_django_are_not_taken_for_server_settings():
-    query = "conn_max_age=600&CONN_HEALTH_CHECKS=true&atomic_requests=1&currentSchema=shop"
-    assert server_settings(parse(f"postgres://h/d?{query}")) == {"search_path": "shop"}
+    query = "conn_max_age=600&CONN_HEALTH_CHECKS=true&atomic_requests=1&currentSchema=shop&pool=true&assume_role=web"
+    assert server_settings(parse(f"postgres://h/d?{query}")) == {"search_path": "shop", "role": "web"}
+
+
+def by_sqlalchemy(url):
+    return sqlalchemy.make_url(url).translate_connect_args(
+        host="HOST", database="NAME", username="USER", password="PASSWORD", port="PORT"
+    )
+
+
+@pytest.mark.parametrize(
+    ("reader", "url"),
+    [
+        *(
+            (by_sqlalchemy, f"postgresql+psycopg://shop:{password}@h:1/d")
+            for password in ("hunter#2", "hunter/2", "hunter?2", "[hunter]", "12/hunter", "12?hunter", "hunter#%40:%")
+        ),
+        (by_sqlalchemy, "postgresql://shop@azure:hunter@h/d"),
+        (dj_database_url.parse, "postgis://shop:2@hunter@h:1/d"),
+        (dj_database_url.parse, "timescale://shop@%2Fcloudsql%2Fp%3Ar%3Ai/d"),
+        (environ.Env.db_url_config, "psql://shop:hunter#2@h:1/d"),
+        (environ.Env.db_url_config, "postgres://shop:hunter@//cloudsql/p:r:i/d"),
+        (environ.Env.db_url_config, "pgsql:////run/postgresql/d"),
+    ],
+)
+def test_a_url_means_what_it_does_to_the_framework(reader, url):
+    names = {"HOST": "host", "NAME": "dbname", "USER": "user", "PASSWORD": "password", "PORT": "port"}
+    address = Settings(name="db", url_env="URL").address({"URL": url})
+    assert parse(address) == {names[key]: str(value) for key, value in reader(url).items() if value and key in names}
+    assert "hunter" not in place_of(address)
+
+
+@pytest.mark.parametrize(
+    ("query", "mode"),
+    [("sslmode=verify-full&ssl=true", "verify-full"), ("ssl_require=True&sslmode=prefer", "require")],
+)
+def test_the_strictest_request_for_tls_counts(query, mode):
+    assert parse(f"postgresql://?{query}") == {"sslmode": mode}
 
 
 @pytest.fixture

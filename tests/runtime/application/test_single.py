@@ -245,6 +245,8 @@ def resolved(url):
     [
         ("sqlite:///a.db", "a.db"),
         ("sqlite+aiosqlite:///data/a%20b.db?timeout=5", "data/a b.db"),
+        ("spatialite:///a.db", "a.db"),
+        ("sqlite://./a.db", "a.db"),
         ("sqlite:////srv/a.db", "/srv/a.db"),
         ("sqlite+pysqlite:///file:a.db?uri=true", "a.db"),
     ],
