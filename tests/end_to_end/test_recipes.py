@@ -147,12 +147,13 @@ def is_alive(pid):
 def site(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("UWSGI_BINARY_PATH", sys.executable)  # Otherwise a reload of pyuwsgi leaves its environment.
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     with ExitStack() as stack:
         yield Site(free_peer_addresses(["node", "web"], reserved=stack))
 
 
-@pytest.mark.parametrize(("framework", "command", "reload", "stop"), RECIPES + VARIANTS)
+@pytest.mark.parametrize(("framework", "command", "reload", "stop"), RECIPES + VARIANTS, ids=lambda cell: cell[:40])
 def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, command, reload, stop):
     site.write(framework)
     expected = {"at-reload": "old code", "at-stop": "the new code"} if reload else {"at-stop": "old code"}
