@@ -8,7 +8,7 @@ from typing import Any
 
 from ...base.errors import ResourceUnavailable
 from ...base.token import FencingToken
-from ...outbox.dispatch.calls.runtime import Completion, carry
+from ...outbox.dispatch.calls.runtime import Completion
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from .loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request, ResourceSpec
@@ -29,8 +29,16 @@ class SimRuntime:
             self.unfinished -= 1
             done(result, error)
 
+        async def carry() -> None:
+            try:
+                result = await work()
+            except BaseException as error:  # Including cancellation: the caller must always get a completion.
+                self._node.call_soon(finished, None, error)
+            else:
+                self._node.call_soon(finished, result, None)
+
         self.unfinished += 1
-        self._effects.call_soon(lambda: self._effects.create_task(carry(work, finished, self._node)))
+        self._effects.call_soon(lambda: self._effects.create_task(carry()))
 
     async def close(self) -> None:
         self._effects.die()
