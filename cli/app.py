@@ -435,6 +435,9 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
     finally:
         for number in numbers:
             loop.remove_signal_handler(number)
+        # Closing the loop would restore the default action, and a late request to reload would kill the process.
+        if numbers and loop.remove_signal_handler(signal.SIGHUP):
+            signal.signal(signal.SIGHUP, lambda *_: None)
 
 
 @asynccontextmanager

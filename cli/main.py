@@ -21,6 +21,7 @@ def main() -> NoReturn:
     from .root import fencepost
 
     code = fencepost.main(standalone_mode=False)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Unlike a handler, this lasts through the interpreter's shutdown.
     gc.freeze()
     if threading.active_count() > 1:
         schedule_exit(code)

@@ -211,6 +211,22 @@ async def test_a_hangup_during_the_imports_becomes_a_reload(make_cluster):
     await cluster.ready()
 
 
+@pytest.mark.parametrize(
+    "moment", ["atexit.register(hang_up)", "asyncio.Runner.__exit__ = lambda r, *_: hang_up(r.close())"]
+)
+async def test_a_hangup_at_the_end_of_a_stop_does_not_change_the_exit_code(make_cluster, moment):
+    cluster = make_cluster(nodes=["n1"], definitions=FAST)
+    default = "import asyncio, atexit, os, signal; signal.signal(signal.SIGHUP, signal.SIG_DFL)"
+    cluster.commands["n1"] = node_command(
+        f"{default}; hang_up = lambda *_: os.kill(os.getpid(), signal.SIGHUP); {moment}"
+    )
+    cluster.start()
+    await cluster.ready()
+    process = cluster.processes["n1"]
+    process.terminate()
+    assert process.wait(30) == 0
+
+
 async def logged(cluster, event, times=1):
     await eventually_async(
         lambda: sum(line["event"] == event for line in cluster.log_lines("n1")) >= times, within_s=30, what=event
