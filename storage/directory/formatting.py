@@ -142,7 +142,9 @@ def refuse_orphaned(disk: Disk, root: Path) -> None:
     """
     names = names_in(disk, root)
     if FORMATTING not in names:
-        orphans = sorted(names & {BOOT, INSTANCES, LOG, SNAPSHOTS})
+        # An empty folder holds no votes or entries. A deployment tool may have made it.
+        folders = {name for name in names & {LOG, SNAPSHOTS} if names_in(disk, root / name)}
+        orphans = sorted(names & {BOOT, INSTANCES} | folders)
         if orphans:
             raise _without_identity(root, ", ".join(orphans))
         return

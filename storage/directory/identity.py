@@ -139,7 +139,7 @@ class DataDirectory:
             else:
                 _refuse_other(root, identity, cluster_id, node_id)
             instances = _read_instances(disk, root)
-            reserve = Reserve(disk, root, reserve_bytes)
+            reserve = Reserve(disk, root, reserve_bytes, root / SNAPSHOTS)
             boot = reserve.retry_if_full(lambda: _increment_boot(disk, root))
             reserve.make(_free_bytes(disk, root))
             return cls(

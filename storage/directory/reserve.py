@@ -18,6 +18,7 @@ from ...base.logs import get_logger
 from ..disk import Disk, write_fully
 from ..failures import disk_failure, is_full
 from ..log.segments import zeros_ahead
+from ..snapshots.files import parse_snapshot_name
 from ..statefiles import create_anew
 
 _log = get_logger("fencepost.storage")
@@ -32,11 +33,12 @@ FREE_SPACE_FACTOR = 4
 class Reserve:
     """The file ``reserve`` of a data directory. Used by any thread."""
 
-    def __init__(self, disk: Disk, root: Path, size: int) -> None:
+    def __init__(self, disk: Disk, root: Path, size: int, snapshots: Path) -> None:
         """``size`` is in bytes, and 0 disables the reserve. The file is created later, by :meth:`make`."""
         self._disk = disk
         self._path = root / RESERVE
         self._size = size
+        self._snapshots = snapshots
         self._lock = Lock()
         try:
             self._held = size > 0 and disk.size(self._path) >= size
@@ -80,7 +82,9 @@ class Reserve:
         self._disk.sync_directory(self._path.parent)
 
     def give_up(self) -> bool:
-        """Delete the file to free space on a full disk. Returns whether it was deleted."""
+        """Free space on a full disk: superseded snapshots, or else the file. Returns whether anything was deleted."""
+        if self._size and delete_superseded(self._disk, self._snapshots):
+            return True
         with self._lock:
             if not self._held:
                 return False
@@ -99,10 +103,26 @@ class Reserve:
         return True
 
     def retry_if_full(self, act: Callable[[], _T]) -> _T:
-        """Call ``act``, which must be safe to repeat. On StorageFull, release the reserve and retry once."""
-        try:
-            return act()
-        except StorageFull:
-            if not self.give_up():
-                raise
-        return act()
+        """Call ``act``, which must be safe to repeat. On StorageFull, retry as long as space can be freed."""
+        while True:
+            try:
+                return act()
+            except StorageFull:
+                if not self.give_up():
+                    raise
+
+
+def delete_superseded(disk: Disk, folder: Path) -> bool:
+    """Delete every snapshot but the newest. A transfer of one starts over. Returns whether any was deleted."""
+    try:
+        found = sorted((place, name) for name in disk.list_directory(folder) if (place := parse_snapshot_name(name)))
+        if len(found) < 2:
+            return False
+        disk.sync_directory(folder)  # Another thread may have renamed the newest one into place just now.
+        for _, name in found[:-1]:
+            disk.unlink(folder / name)
+        disk.sync_directory(folder)
+    except OSError:
+        return False
+    _log.warning("older_snapshots_deleted", count=len(found) - 1, reason="the disk is full")
+    return True

@@ -21,6 +21,7 @@ from ...raft.core.contents import Contents, Volume, VolumeName, encode_catalog
 from ...raft.core.entry import Snapshot
 from ..directory.formatting import is_directory, names_in
 from ..directory.identity import DataDirectory
+from ..directory.reserve import delete_superseded
 from ..disk import Disk
 from ..failures import corrupt_file, disk_failure
 from ..log.recovery import Recovered
@@ -47,7 +48,7 @@ class FileSnapshotStore:
     """A :class:`~fencepost.raft.ports.SnapshotStore` in a data directory. Only ``newest`` is thread-safe.
 
     After a write or sync fails, every later write raises the same error. A full disk is the exception: the partial file
-    is removed, and the call may be retried.
+    and the older snapshots are removed, and the call may be retried.
     """
 
     def __init__(
@@ -187,6 +188,7 @@ class FileSnapshotStore:
         try:
             yield
         except StorageFull:
+            delete_superseded(self._disk, self._folder)
             raise
         except StorageError as error:
             self._failure = error
@@ -238,7 +240,8 @@ class FileSnapshotStore:
         gone = [name for _, name in self._names() if name not in kept]
         try:
             for name in gone:
-                self._disk.unlink(self._folder / name)
+                with suppress(FileNotFoundError):  # The log's thread deletes older snapshots on a full disk.
+                    self._disk.unlink(self._folder / name)
             if gone:
                 self._disk.sync_directory(self._folder)
         except OSError as error:

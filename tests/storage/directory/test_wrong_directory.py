@@ -98,3 +98,12 @@ def test_refused_directory_is_unchanged(act: Callable[[SimDisk], None]) -> None:
     with pytest.raises(StorageError):
         act(disk)
     assert contents(disk.node(ROOT)) == before
+
+
+@pytest.mark.parametrize("folders", [["log"], ["log", "snapshots"]])
+def test_a_directory_with_only_empty_folders_is_new(tmp_path, folders):
+    for name in folders:
+        (tmp_path / name).mkdir()
+    directory = DataDirectory.open(tmp_path, cluster_id="c1", node_id="n1", voters=("n1",))
+    directory.close()
+    assert directory.created

@@ -429,3 +429,22 @@ def test_a_configuration_of_any_length_has_room_in_the_header() -> None:
         last = store.write(label(length, configuration=configuration), [CONTENTS])
         assert read_snapshot(ROOT, disk) == last
     assert newest_of(disk) == last
+
+
+@pytest.mark.parametrize("how", WRITES)
+def test_a_full_disk_gives_the_space_of_a_superseded_snapshot_to_the_next_one(how):
+    disk = with_snapshots(5, 10)
+    store = open_store(disk)
+    disk.capacity_bytes = disk.used_bytes
+    with pytest.raises(StorageFull):
+        WRITES[how](store)
+    assert names(disk) == [snapshot_name(label(10))]
+    WRITES[how](store)
+    assert newest_of(disk.after_power_loss()) == label_of(CONTENTS, 20)
+
+
+def test_a_node_without_its_reserve_starts_on_the_space_of_a_superseded_snapshot():
+    disk = with_snapshots(5, 10)
+    disk.capacity_bytes = disk.used_bytes
+    open_directory(disk, reserve_bytes=4096).close()
+    assert names(disk.after_power_loss()) == [snapshot_name(label(10))]
