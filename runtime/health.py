@@ -20,8 +20,8 @@ from ..raft.node.observers import LoopObserver
 from .sources.coordinator import SourceCoordinator
 
 _LOG = get_logger("fencepost.health")
-_LASTING = ("stalled", "undefined")
-"""The causes that are unlikely to pass by themselves, and that nothing else logs as an error."""
+_LASTING = {("resource", "stalled"), ("source", "stalled"), ("source", "undefined")}
+"""These findings are unlikely to pass by themselves. An undefined effect often does, during a rolling release."""
 
 
 class HealthMonitor(LoopObserver):
@@ -107,7 +107,7 @@ class HealthMonitor(LoopObserver):
         needing = {
             (each.subject, each.name, each.cause): each
             for each in found
-            if each.severity is Severity.ATTENTION or each.cause in _LASTING
+            if each.severity is Severity.ATTENTION or (each.subject, each.cause) in _LASTING
         }
         for key, each in needing.items():
             if key not in self._logged:

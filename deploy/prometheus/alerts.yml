@@ -49,6 +49,17 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "Node {{ $labels.instance }} takes long to sync its log"}
+      - alert: FencepostWorkStalled
+        # The range bridges restarts and failovers, during which no node reports the finding.
+        expr: max by (job, subject, name) (max_over_time(fencepost_findings{cause="stalled"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations: {summary: "Due work of {{ $labels.subject }} {{ $labels.name }} does not advance"}
+      - alert: FencepostUnhealthy
+        expr: max by (job) (max_over_time(fencepost_findings{severity=~"failing|degraded|attention"}[2m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The strict health check of {{ $labels.job }} keeps failing"}
       - alert: FencepostResourceInactive
         expr: max by (job, resource) (fencepost_resource_activation{state="active"}) == 0
         for: 2m

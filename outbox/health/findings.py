@@ -46,6 +46,7 @@ def _stalls(facts: Facts) -> Iterator[Finding]:
     for name, resource in facts.resources.items():
         if (wait := resource.longest_wait) and wait.since_ns <= limit_ns and not resource.pause:
             message = f"{_named(wait.command)} has not advanced for over {span}: {resource.explanation}"
+            message += f"; its last error: {wait.command.error}" if wait.command.error else ""
             operation_id = wait.command.operation_id
             remedy = suggested("command show", operation_id, "--history")
             yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy, operation_id)

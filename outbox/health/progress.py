@@ -38,7 +38,7 @@ class Progress:
         self._grain_ns = stall_after_ns // PRECISION
         self.resumed_ns = 0
         self.ended_ns = 0
-        """The last time at which a command ended that had been attempted."""
+        """The last time at which an attempt ended its command."""
         self._endings: list[tuple[int, int]] = []
         """Pairs of the time at which such a command was due, and the time at which it ended. Both are ascending."""
         self._lanes: dict[tuple[str, bool], tuple[int, int]] = {}
@@ -50,13 +50,13 @@ class Progress:
     def record(self, changed: Sequence[CommandRecord], pending: Collection[CommandRecord]) -> None:
         """Note the endings among the commands that one entry has changed."""
         time_ns = changed[0].rows[-1].time_ns if changed[0].rows else 0
-        if any(each.attempt and each.state in AT_REST for each in changed):
+        if any(map(_has_run_to_its_end, changed)):
             self.ended_ns = max(self.ended_ns, time_ns)
         old_ns = time_ns - self._grain_ns
         for command in [each for each in changed if each.submitted_ns < old_ns and each.state in AT_REST]:
             if command.lane:
                 self._lanes[command.lane, command.attempt > 0] = command.lane_position, time_ns
-            if command.attempt:
+            if _has_run_to_its_end(command):
                 self._add_ending(max(command.submitted_ns, command.not_before_ns))
         if len(self._lanes) > 4 * len(pending):
             waiting = {each.lane for each in pending}
@@ -123,6 +123,11 @@ class WaitSearch:
             own_ns = max(joined_ns, progress.line_moved_ns(joined_ns), assumed_ns) + self._interval_ns
         # If nothing at all ends, then a command does not advance by being started, or by going back into the line.
         return max(due_ns, min(own_ns, max(due_ns, progress.ended_ns, assumed_ns) + self._interval_ns))
+
+
+def _has_run_to_its_end(command: CommandRecord) -> bool:
+    """Whether an attempt has ended the command. An operator or a deadline can end commands while nothing works."""
+    return command.state in AT_REST and len(command.rows) > 1 and command.rows[-2].state == CommandState.DISPATCHED
 
 
 def _last_run(command: CommandRecord) -> tuple[int, list[int]]:

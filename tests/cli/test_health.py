@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from fencepost import Command, Wait
+from fencepost.api.findings import findings_of
 from fencepost.runtime.http.metrics import scrape
 
 from .nodes import LEDGER, Cluster
@@ -123,3 +124,23 @@ def test_status_names_commands_in_doubt(cluster: Cluster) -> None:
     cluster.add("in-doubt", "u1")
     shown = run("status", "--endpoints", cluster.endpoints).stdout
     assert re.search(r"resource \w+: \d+ in doubt:  fencepost command list --state in-doubt", shown)
+
+
+def test_conflict_between_histories_fails_the_check_and_is_a_metric(tmp_path: Path) -> None:
+    with Cluster(tmp_path, definitions=LEDGER) as cluster:
+        node = cluster.nodes["n1"]
+        node.history.history.conflicts = lambda: {"n2": "it comes from another founding"}
+        result = run("check", "health", "--endpoints", cluster.endpoints)
+        assert (result.exit_code, "explain HISTORY_CONFLICT" in result.stdout) == (8, True)
+        assert b'fencepost_findings{cause="history-conflict"' in cluster.do(lambda: scrape(node)[0])
+
+
+def test_status_of_an_earlier_release_gives_the_same_findings(tmp_path: Path) -> None:
+    with Cluster(tmp_path, definitions=LEDGER) as cluster:
+        cluster.client.submit(Command("late", "ledger", "credit", "", {}, 0, 1))
+        cluster.client.submit(Command("a", "gone", "credit"), wait=Wait.COMMITTED)
+        cluster.client.pause("ledger")
+        status = cluster.client.status()
+    sent, status.findings = status.findings, None
+    assert [each.cause for each in sent] == ["undefined", "paused", "dead"]
+    assert findings_of(status) == sent

@@ -19,6 +19,8 @@ SERIES = {
     "ClockSkew": ("clock_skew_seconds", "1x20", "-9x20"),
     "DiskLow": ("disk_low", "0x20", "1x20"),
     "DiskSlow": ("disk_slow", "0x18 1 1", "1x20"),
+    "WorkStalled": ('findings cause="stalled"', "0x17 1 0 0", "1x18 0 1"),
+    "Unhealthy": ('findings severity="attention"', "0x15 1x5", "1x20"),
     "ResourceInactive": ('resource_activation state="active"', "1x19 0", "0x20"),
     "ResourceFailing": ('resource_health state="failing"', "0x19 1", "0x15 1x5"),
     "ResourceDegraded": ('resource_health state="degraded"', "0x15 1x5", "1x20"),

@@ -7,7 +7,7 @@ from urllib.request import Request, urlopen
 
 from django.db import connection
 
-from fencepost import EffectContext, Ending, Outbox, Permanent
+from fencepost import EffectContext, Ending, Outbox, Permanent, Retry
 
 from .models import Order
 
@@ -15,7 +15,8 @@ PROVIDER = "http://127.0.0.1:7402"
 
 outbox = Outbox()
 outbox.source("shop", url_env="DATABASE_URL")
-outbox.database("db", connect=lambda: connection)
+# The default of ten attempts can be used up during one bad release. These last for about eight hours.
+outbox.database("db", connect=lambda: connection, retry=Retry(max_attempts=2000))
 outbox.handlers("payments", guarantee="keyed")
 
 

@@ -1,6 +1,6 @@
 // What the nodes' statuses add up to: the leader, and everything that needs attention.
 
-import { code, commandLink, count, duration, h, link, plural, shorten } from "./dom.js";
+import { code, commandLink, count, duration, h, link, muted, plural, shorten } from "./dom.js";
 
 const LAG_ENTRIES_MAX = 10000;
 /** Worst first. */
@@ -29,8 +29,9 @@ export function assess(body) {
   const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...nodeFindings(cluster)]
     // Copies, because findings share elements and an element has one parent.
     .map((parts) => h("li", parts).cloneNode(true));
-  let [tone, verdict] = findings.length ? ["warn", "Needs attention"] : ["good", "Healthy"];
-  if ([...resources, ...sources].some((each) => each.health.state === "failing")) [tone, verdict] = ["bad", "Failing"];
+  const notices = best.findings.filter((each) => each.severity === "notice" && each.cause !== "starting").length;
+  let [tone, verdict] = findings.length > notices ? ["warn", "Needs attention"] : ["good", "Healthy"];
+  if (best.findings.some((each) => each.severity === "failing")) [tone, verdict] = ["bad", "Failing"];
   if (!leader) [tone, verdict] = ["bad", cluster.best.leader ? "Leader unconfirmed" : "No leader"];
   return { ...cluster, findings, tone, verdict, consistency: leader ? null : "stale" };
 }
@@ -66,8 +67,10 @@ function* nodeFindings(cluster) {
     for (const problem of problems) yield [name, ": ", shorten(problem)];
     if (refusal) yield [name, " refused its last reload: ", shorten(refusal)];
     if (settings.length) yield [name, " needs a restart to apply ", code(settings.join(", ")), "."];
-    if (node.history?.excluded) yield [name, " is excluded: ", node.history.excluded];
-    for (const reason of Object.values(node.history?.conflicts ?? {})) yield [name, " has a conflict: ", reason];
+    // The findings already include the history of the best informed node.
+    const history = node === best ? {} : node.history;
+    if (history?.excluded) yield [name, " is excluded: ", history.excluded];
+    for (const reason of Object.values(history?.conflicts ?? {})) yield [name, " has a conflict: ", reason];
     if (node.disk.low) yield [name, " is low on disk space."];
     if (node.disk.slow) yield [name, ` has a slow disk: a sync of its log takes ${Math.round(node.disk.sync_ms)} ms.`];
     if (node.state_digest?.differences) {
@@ -82,38 +85,41 @@ function* nodeFindings(cluster) {
   }
 }
 
-function* healthFindings({ leader, resources, sources }) {
-  for (const [prefix, rows] of [["", resources], ["Source ", sources]]) {
-    for (const { name, health, activation = "active" } of rows) {
-      if (!["ok", "unknown"].includes(health.state)) yield [prefix, code(name), ` is ${health.state}.`];
-      else if (leader && activation !== "active") yield [code(name), " is not active."];
-    }
+/** The node has made the findings. The page only gives them links. */
+function* healthFindings({ leader, best, resources, sources }) {
+  for (const { subject, name, severity, cause, message, remedy, command } of best.findings) {
+    if (cause === "starting") continue;
+    const who = [{ resource: "", source: "Source ", cluster: "Cluster " }[subject], code(name)];
+    const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
+    const list = (text) => [who, " has ", link(text, "commands", { resource: name, state: cause }), "."];
+    const state = severity in HEALTH_TONES && ` is ${severity}`;
+    const show = command && [" ", link("Show the command", "command", { id: command })];
+    if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);
+    else if (cause === "dead") yield list(card ? plural(card.dead, "dead letter") : message);
+    else if (cause === "refused-rows") yield [who, ` has ${message}.`];
+    // The card shows this finding's message and remedy.
+    else if (cause === "paused" || card?.health.last_error === message) yield [who, state, ".", show];
+    else yield [who, state, `: ${shorten(message)}.`, show || (remedy && [muted(" Next step: "), remedy])];
+  }
+  for (const { name, health, activation } of leader ? resources : []) {
+    if (health.state === "ok" && activation !== "active") yield [code(name), " is not active."];
   }
 }
 
-function* backlogFindings({ best, resources, sources }) {
+function* backlogFindings({ resources }) {
   for (const each of resources) {
     const name = code(each.name);
-    const list = (state, text) => link(text, "commands", { resource: each.name, state });
     if (each.guarantee_reason) yield [name, ` is only ${each.guarantee}: ${each.guarantee_reason}`];
     const { missing_effects: missing, backlog } = each;
     if (missing?.length) yield ["The service of ", name, " lacks ", code(missing.join(", ")), "."];
     if (each.warning) yield [name, `: ${each.warning}.`];
     if (backlog?.used >= 1) yield [name, " has reached its backlog limit, and refuses new commands."];
     else if (backlog?.warning) yield [name, ` has used ${Math.floor(100 * backlog.used)}% of its backlog limit.`];
-    if (each.in_doubt) yield [name, " has ", list("in-doubt", `${plural(each.in_doubt, "command")} in doubt`), "."];
-    if (each.dead) yield [name, " has ", list("dead", plural(each.dead, "dead letter")), "."];
     for (const lane of each.blocked_lanes?.lanes.slice(0, 3) ?? []) {
       const reason = BLOCKED_BECAUSE[lane.reason] ?? lane.reason;
       const waiting = lane.waiting ? ` has ${count(lane.waiting)} waiting: ` : ": ";
       yield [name, " lane ", code(lane.lane), waiting, commandLink(lane.id), ` ${reason}.`];
     }
     if (each.blocked_lanes?.count > 3) yield [name, ` has ${count(each.blocked_lanes.count)} blocked lanes in all.`];
-  }
-  for (const [resource, waiting] of Object.entries(best.undefined ?? {})) {
-    yield [code(resource), " is undefined but has ", link(plural(waiting, "command"), "commands", { resource }), "."];
-  }
-  for (const { name, refused } of sources) {
-    if (refused) yield ["Source ", code(name), ` has ${plural(refused, "refused row")}.`];
   }
 }

@@ -1,0 +1,320 @@
+"""The rule of progress, with every known cause removed from the health function."""
+
+from functools import partial
+
+import pytest
+
+from fencepost.base.errors import ResourceUnavailable
+from fencepost.jepsen.sim import node as sim_node
+from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
+from fencepost.outbox.dispatch.scans import SLICE
+from fencepost.outbox.handlers import Retryable
+from fencepost.outbox.health import findings
+from fencepost.outbox.requests import SubmitRequest, Wait
+from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.state.codec import Command, encode
+from fencepost.outbox.state.on_end import OnEnd
+from fencepost.resources.common.outcomes import waits
+
+from ...world import ONE, THREE, ResourceSpec, World
+
+pytestmark = pytest.mark.slow
+
+S = 1_000_000_000
+STALL_S = 8
+
+
+@pytest.fixture(autouse=True)
+def only_progress(monkeypatch):
+    monkeypatch.setattr(findings, "known_causes", lambda facts: ())
+    monkeypatch.setattr(sim_node, "Settings", partial(sim_node.Settings, stall_after_ns=STALL_S * S))
+
+
+class Shop(World):
+    """A target that raises ``error`` for the commands whose id starts with "bad"."""
+
+    def __init__(self, error=None, *, voters=ONE, guarantee=Guarantee.KEYED, attempts=10_000, backoff_ns=S, **dispatch):
+        self.failure, policy = error, RetryPolicy(max_attempts=attempts, backoff_max_ns=backoff_ns)
+        spec = {"guarantee": guarantee, "policy": policy, "dispatch": DispatchPolicy(**dispatch)}
+        effects = {"credit": self._call, "note": self._call}
+        super().__init__(ResourceSpec(effects=effects, concurrency=2, batch_limit=1, **spec), voters=voters)
+
+    def _call(self, attempt):
+        if self.failure and attempt.operation_id.startswith("bad"):
+            raise self.failure
+        return b"null"
+
+    def order(self, *names, **how):
+        self.submit(self.leader(), *names, wait=Wait.COMMITTED, **how)
+
+    def schedule(self, name, after_s, lane=""):
+        leader = self.leader()
+        command = Command(name, "ledger", "credit", lane, b"{}", leader.loop.cluster_time_ns() + int(after_s * S))
+        leader.process.loop.call_soon(leader.service.submit, self.connection, [SubmitRequest(9999, 1, encode(command))])
+
+    def stalled(self):
+        found = self.reply(self.leader(), "status")["findings"]
+        return [each["command"] for each in found if each["cause"] == "stalled"]
+
+    def alarms(self):
+        return [line["error"] for line in self.logged("needs_attention") if line["cause"] == "stalled"]
+
+    def trade(self, seconds, *, busy=True):
+        for _ in range(seconds):
+            if busy:
+                self.order(f"good-{self.now_ns}")
+            self.advance(1)
+
+    def replace_leader(self, *, snapshot=False):
+        if snapshot:
+            self.leader().loop.request_snapshot()
+            self.advance(0.2)
+            assert self.leader().raft.snapshot
+        name = self.leader().name
+        self.crash(name)
+        if self.voters != ONE:
+            self.leader(other_than=name)
+        self.start(name)
+        self.active_leader()
+
+
+def plain(shop):
+    shop.order("bad")
+
+
+def behind(shop):
+    shop.order("bad", "next", lane="k")
+
+
+def hung(shop):
+    resource = shop.leader().resource
+    resource.hold_after = True
+    shop.order("bad")
+    shop.until(lambda: resource.held)
+    resource.hold_after = False
+
+
+def all_hung(shop):
+    shop.leader().resource.hold_after = True
+    shop.order("bad", "other", "queued")
+
+
+def draining(shop):
+    hung(shop)
+    shop.leader().reload("ledger")
+
+
+def unclaimed(shop):
+    shop.leader().resource.hang_claims = True
+    shop.leader().effects.acting.claim_again("ledger")
+    shop.order("bad")
+
+
+def unreachable(shop):
+    def connect(token, attempts):
+        raise ResourceUnavailable("the connection was refused")
+
+    shop.leader().resource.watch = connect
+    shop.order("bad")
+
+
+def turned_away(shop):
+    inner = shop.leader().resource.inner
+    apply = inner._apply
+    inner._apply = lambda *call: waits("no such table") if call[-1].operation_id == "bad" else apply(*call)
+    shop.order("bad")
+
+
+def unread_source(shop):
+    shop.leader().effects.clear_scheduled(0, "app")
+    shop.schedule("bad", 0.1)
+
+
+def lost_by_the_queue(shop):
+    queue = shop.leader().effects.acting.session("ledger").dispatcher.queue
+    offer = queue.offer
+    queue.offer = lambda command: command.operation_id == "bad" or offer(command)
+    shop.order("bad")
+
+
+STALLS = {
+    "failing": (plain, {"error": Retryable("503")}),
+    "failing so fast that its history is trimmed": (plain, {"error": Retryable("503"), "backoff_ns": S // 20}),
+    "failing under a rate": (plain, {"error": Retryable("503"), "interval_ns": S // 5}),
+    "told to wait": (plain, {"error": Retryable("429", after_s=600)}),
+    "behind a dead letter": (behind, {"error": Retryable("503"), "attempts": 1, "on_dead": OnDead.BLOCK}),
+    "behind a doubt": (behind, {"error": OSError("reset"), "guarantee": Guarantee.NAKED}),
+    "undefined effect": (lambda shop: shop.order("bad", effect="refund"), {}),
+    "undefined resource": (lambda shop: shop.order("bad", resource="gone"), {}),
+    **{
+        each.__name__: (each, {})
+        for each in (hung, all_hung, draining, unclaimed, unreachable, turned_away, unread_source, lost_by_the_queue)
+    },
+}
+
+
+@pytest.mark.parametrize("busy", [False, True], ids=["quiet", "busy"])
+@pytest.mark.parametrize("stall", STALLS)
+def test_progress_alone_reports_each_stall(stall, busy):
+    begin, settings = STALLS[stall]
+    with Shop(**settings) as shop:
+        shop.active_leader()
+        begin(shop)
+        shop.advance(0.2)
+        shop.trade(STALL_S - 1, busy=busy)
+        assert shop.stalled() == []
+        shop.trade(1, busy=busy)
+        for _ in range(4):
+            shop.trade(1, busy=busy)
+            assert shop.stalled() == ["next" if begin is behind else "bad"]
+        assert len(shop.alarms()) == 1
+
+
+def test_follow_up_that_gets_no_log_index_is_reported_with_its_command():
+    shop = Shop()
+    shop.on_end = {("ledger", "credit"): OnEnd("ledger", "note")}
+    with shop:
+        shop.active_leader().effects.acting._follow_ups.enqueue = lambda: None
+        shop.order("order-1")
+        shop.advance(STALL_S + 1)
+        [alarm] = shop.alarms()
+        assert alarm.startswith("the follow-up of 'order-1' has not advanced")
+
+
+REPLACEMENTS = pytest.mark.parametrize(
+    ("voters", "snapshot"), [(ONE, False), (ONE, True), (THREE, False)], ids=["restart", "snapshot", "failover"]
+)
+
+
+@REPLACEMENTS
+@pytest.mark.parametrize("stall", ["failing", "undefined effect", "behind a doubt"])
+def test_new_leaders_do_not_hide_a_stall(stall, voters, snapshot):
+    begin, settings = STALLS[stall]
+    with Shop(voters=voters, **settings) as shop:
+        shop.active_leader()
+        begin(shop)
+        for _ in range(3):
+            shop.trade(3)
+            shop.replace_leader(snapshot=snapshot)
+        assert shop.stalled() == ["next" if begin is behind else "bad"]
+
+
+def test_restart_does_not_give_a_hanging_command_more_time(monkeypatch):
+    with Shop() as shop:
+        monkeypatch.setattr(type(shop.active_leader().resource), "execute", lambda self, *call: self._travel(True))
+        shop.order("bad")
+        shop.advance(STALL_S - 2)
+        shop.replace_leader()
+        shop.advance(2)
+        assert (shop.leader().record("bad").attempt, shop.stalled()) == (2, ["bad"])
+
+
+def test_cancelling_later_commands_of_a_lane_is_no_progress_and_cancelling_its_first_is():
+    with Shop(Retryable("503", after_s=600)) as shop:
+        leader = shop.active_leader()
+        shop.order("bad", "bad-too", "last", lane="k")
+        shop.advance(STALL_S + 1)
+        shop.reply(leader, "command.cancel", id="last")
+        assert shop.stalled() == ["bad"]
+        shop.reply(leader, "command.cancel", id="bad")
+        shop.advance(1)
+        assert shop.stalled() == []
+
+
+def test_discarding_an_old_dead_letter_is_no_progress():
+    with Shop(Retryable("503"), attempts=1) as shop:
+        leader = shop.active_leader()
+        shop.order("bad")
+        shop.order("waiting", effect="refund")
+        shop.advance(STALL_S + 1)
+        shop.reply(leader, "command.discard", id="bad")
+        assert shop.stalled() == ["waiting"]
+
+
+def test_stall_is_found_behind_more_commands_than_one_turn_visits():
+    with Shop() as shop:
+        shop.active_leader()
+        for number in range(2 * SLICE):
+            shop.schedule(f"later-{number}", 600)
+        shop.order("bad", effect="refund")
+        shop.advance(STALL_S + 2)
+        assert shop.stalled() == ["bad"]
+
+
+@REPLACEMENTS
+@pytest.mark.parametrize("lanes", [[""], ["k"], ["k", "", "m"]], ids=["no lane", "one lane", "mixed"])
+def test_backlog_that_drains_raises_no_alarm(lanes, voters, snapshot):
+    with Shop(voters=voters, interval_ns=S) as shop:
+        shop.active_leader()
+        for lane in lanes:
+            shop.order(*(f"{lane}-{number}" for number in range(36 // len(lanes))), lane=lane)
+            shop.advance(0.2)
+        shop.advance(2 * STALL_S)
+        shop.replace_leader(snapshot=snapshot)
+        assert shop.stalled() == []
+        shop.settle(within_s=30)
+        assert shop.alarms() == []
+
+
+def test_retry_that_waits_for_its_turn_behind_a_backlog_raises_no_alarm():
+    with Shop(Retryable("503"), interval_ns=S) as shop:
+        leader = shop.active_leader()
+        shop.order("bad", *map(str, range(2 * STALL_S)))
+        shop.advance(2)
+        shop.failure = None
+        shop.settle(within_s=30)
+        assert (leader.record("bad").attempt, shop.alarms()) == (2, [])
+
+
+def test_rate_that_is_slower_than_the_limit_raises_no_alarm():
+    with Shop(interval_ns=(STALL_S + 3) * S) as shop:
+        shop.active_leader()
+        shop.order("a", "b")
+        shop.advance(1)
+        shop.settle(within_s=30)
+        assert shop.alarms() == []
+
+
+def test_schedule_excuses_its_command_and_the_rest_of_its_lane():
+    with Shop(interval_ns=2 * S) as shop:
+        shop.active_leader()
+        shop.schedule("later", STALL_S + 4, lane="k")
+        shop.order("a", "b", lane="k")
+        shop.advance(1)
+        shop.settle(within_s=30)
+        assert shop.alarms() == []
+
+
+@REPLACEMENTS
+def test_time_counts_from_the_end_of_a_pause(voters, snapshot):
+    with Shop(voters=voters) as shop:
+        shop.reply(shop.active_leader(), "resource.pause", name="ledger")
+        shop.order("bad", effect="refund")
+        shop.advance(STALL_S + 2)
+        shop.reply(shop.leader(), "resource.resume", name="ledger")
+        shop.replace_leader(snapshot=snapshot)
+        shop.advance(STALL_S - 3)
+        assert shop.alarms() == []
+        shop.advance(4)
+        assert shop.stalled() == ["bad"]
+
+
+def test_time_counts_from_a_redrive():
+    with Shop(Retryable("503"), attempts=3) as shop:
+        leader = shop.active_leader()
+        shop.order("bad")
+        shop.advance(STALL_S + 2)
+        leader.resource.hold_after, shop.failure = True, None
+        shop.reply(leader, "command.redrive", id="bad")
+        shop.advance(STALL_S - 1)
+        assert shop.alarms() == []
+        shop.advance(2)
+        assert shop.stalled() == ["bad"]
+
+
+def test_doubt_that_holds_up_nothing_is_no_stall():
+    with Shop(OSError("reset"), guarantee=Guarantee.NAKED) as shop:
+        leader = shop.active_leader()
+        shop.order("bad", lane="k")
+        shop.advance(STALL_S + 2)
+        assert [each["cause"] for each in shop.reply(leader, "status")["findings"]] == ["in-doubt"]

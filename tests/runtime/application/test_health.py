@@ -1,0 +1,107 @@
+"""How an application with ``Node.single`` learns that work does not get done."""
+
+import asyncio
+import logging
+import sqlite3
+import threading
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+
+from fencepost import EffectContext, Ending, Node, Outbox, Retry
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.runtime.config.cluster_files import client_address
+
+from ... import waiting
+from ...cli.running import run
+
+pytestmark = pytest.mark.slow
+eventually = partial(waiting.eventually, within_s=30, what="the expected health")
+
+
+class Shop:
+    def __init__(self, folder, address):
+        self.folder, self.address, self.outbox = folder, address, Outbox()
+        self.outbox.source("app", path=folder / "shop.db")
+        self.outbox.handlers("bank", guarantee="keyed", concurrency=2)
+        self.outbox.database("db", connect=self.connect, retry=Retry(max_attempts=1))
+
+    def connect(self, file="shop.db"):
+        return sqlite3.connect(self.folder / file, timeout=30)
+
+    def single(self, **more):
+        return Node.single(self.folder / "data", outbox=self.outbox, address=self.address, create_tables=True, **more)
+
+    def order(self, effect, number, file="shop.db"):
+        with closing(self.connect(file)) as database, database:
+            effect.enqueue(database, number, id=f"order-{number}")
+
+    def cli(self, *words):
+        return run(*words, "--endpoints", client_address(self.address))
+
+    def causes(self):
+        return [each.cause for each in asyncio.run(self.outbox.findings())]
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with ExitStack() as stack:
+        yield Shop(tmp_path, free_peer_addresses(["a"], reserved=stack)["a"])
+
+
+def test_hung_handlers_with_a_long_timeout_fail_the_plain_check(shop):
+    answer = threading.Event()
+
+    @shop.outbox.effect(resource="bank", timeout_s=3600)
+    def pay(context: EffectContext, order: int) -> None:
+        answer.wait(60)
+
+    with shop.single(stall_after_s=2), ExitStack() as stack:
+        stack.callback(answer.set)
+        for number in range(3):
+            shop.order(pay, number)
+        eventually(lambda: asyncio.run(shop.outbox.health())["bank"].state == "degraded")
+        result = shop.cli("check", "health")
+        assert result.exit_code == 8
+        assert "fencepost command show order-0 --history" in result.stdout
+        answer.set()
+        eventually(lambda: shop.cli("check", "health", "--strict").exit_code == 0)
+
+
+def test_dead_follow_up_is_logged_with_its_exception_and_fails_the_strict_check(shop, caplog):
+    @shop.outbox.effect(resource="db")
+    def settle(context: EffectContext, ending: Ending[int, None], db: object) -> None:
+        raise KeyError("fee")
+
+    @shop.outbox.effect(resource="bank", on_end=settle)
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single():
+        shop.order(pay, 1)
+        [line] = eventually(lambda: [each for each in caplog.records if each.name == "fencepost.commands"])
+    assert (line.levelno, line.fencepost["follows"]) == (logging.ERROR, "order-1")
+    assert 'raise KeyError("fee")' in line.getMessage()
+    with shop.single():
+        assert [shop.cli("check", "health", *more).exit_code for more in (("--strict",), ())] == [8, 0]
+        assert shop.causes() == ["dead"]
+        assert "follows" in shop.cli("command", "list", "--state", "dead").stdout.lower()
+        assert shop.cli("command", "discard", line.fencepost["id"], "--yes").exit_code == 0
+        assert shop.cli("check", "health", "--strict").exit_code == 0
+
+
+def test_health_includes_a_source_and_an_undefined_resource_that_are_not_ok(shop):
+    @shop.outbox.effect(resource="bank")
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single():
+        with closing(shop.connect()) as database, database:
+            database.execute("INSERT INTO fencepost_outbox (resource, effect) VALUES ('bank', 'typo')")
+        shop.cli("submit", "gone", "pay", "1", "--wait", "committed")
+        eventually(lambda: "refused-rows" in shop.causes())
+        unwell = {name for name, each in asyncio.run(shop.outbox.health()).items() if each.state != "ok"}
+        assert unwell == {"gone", "source app"}
+        check = ("check", "health", "--allow", "degraded")
+        assert (shop.cli(*check).exit_code, shop.cli(*check, "--strict").exit_code) == (0, 8)

@@ -1,0 +1,74 @@
+"""The findings of a source."""
+
+import pytest
+
+from fencepost.outbox.health.facts import Facts
+from fencepost.outbox.health.findings import assess
+from fencepost.runtime.sources import relay
+from fencepost.runtime.sources.health import SourceHealth
+from fencepost.runtime.sources.postgres import SCHEMA
+from fencepost.runtime.sources.table import Owner, Survey
+
+from ...waiting import eventually_async
+from .support import only_postgres
+
+S = 1_000_000_000
+
+
+def old_rows(first, scheduled=0):
+    return Survey(9, 3600, 0, scheduled, None, first, [])
+
+
+@pytest.mark.parametrize(
+    ("survey", "working", "stalled_from_s"),
+    [
+        pytest.param(lambda second: old_rows(1), False, 1, id="a new leader takes nothing either"),
+        pytest.param(lambda second: old_rows(1), True, 6, id="one row stays while others pass"),
+        pytest.param(lambda second: None, False, 20, id="the database hangs"),
+        pytest.param(old_rows, True, None, id="an old backlog drains"),
+        pytest.param(lambda second: old_rows(1, scheduled=1), True, None, id="rows wait behind a scheduled one"),
+        pytest.param(lambda second: Survey(0, 0, 0, 0, None, None, []), False, None, id="the table is empty"),
+    ],
+)
+def test_source_is_stalled_only_if_its_rows_do_not_advance(survey, working, stalled_from_s):
+    progress = relay.Progress("active")
+    health, stalled = SourceHealth("app", progress, 0), []
+    for second in range(1, 30):
+        progress.survey, progress.reads, progress.relayed = survey(second), second * working, second * working
+        facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S)})
+        stalled += [second for each in assess(facts) if each.cause == "stalled"]
+    assert stalled == list(range(stalled_from_s or 30, 30))
+
+
+def other_table(shop):
+    other = shop.connect()
+    other.execute(f'CREATE SCHEMA "Sales"; SET search_path = "Sales"; {SCHEMA}')
+    shop.stack.callback(other.execute, 'DROP SCHEMA "Sales" CASCADE')
+    return other
+
+
+@only_postgres
+async def test_table_in_another_schema_is_unread_only_if_it_has_rows_and_no_reader(shop):
+    other, owner = other_table(shop), Owner("c", 1, 5)
+    shop.insert(1, created_at="2001-01-01")
+    async with shop.table() as table:
+        assert await table.unread_tables(owner) == []
+        shop.insert(1, on=other, created_at="2001-01-01")
+        assert await table.unread_tables(owner) == ['"Sales".fencepost_outbox']
+        for claim, unread in ((("other", 1, 1), False), (owner, False), (("c", 1, 4), True)):
+            other.execute("DELETE FROM fencepost_source")
+            other.execute("INSERT INTO fencepost_source (id, cluster, incarnation, term) VALUES (1, %s, %s, %s)", claim)
+            assert bool(await table.unread_tables(owner)) == unread
+
+
+@only_postgres
+async def test_unread_table_is_reported_until_its_rows_are_gone(shop, monkeypatch):
+    async def causes_are(*expected):
+        return tuple(each.cause for each in (await shop.client.status()).findings) == expected
+
+    monkeypatch.setattr(relay, "UNREAD_SEARCH_S", 0.03)
+    shop.insert(1, on=(other := other_table(shop)), created_at="2001-01-01")
+    async with shop.node():
+        await eventually_async(lambda: causes_are("unread-table"))
+        other.execute("DELETE FROM fencepost_outbox")
+        await eventually_async(causes_are)
