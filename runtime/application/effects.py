@@ -18,6 +18,7 @@ from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import OnEnd
 from ...resources.common.on_end import parse_states
 from ...resources.python.handler import check_result
+from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
 
 if TYPE_CHECKING:
@@ -88,7 +89,10 @@ class Effect(Generic[P, R]):
     ) -> str:
         """:func:`enqueue` a command of this effect. Raises :class:`CommandInvalid` if the payload does not fit."""
         command = connection, self.resource, self.name, self._encode(payload, post_init=True)
-        return enqueue(*command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata)
+        operation_id = enqueue(*command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata)
+        if check := self._outbox and self._outbox._first_enqueue_check():
+            run(connection, check)
+        return operation_id
 
     async def enqueue_async(
         self,
@@ -103,9 +107,12 @@ class Effect(Generic[P, R]):
     ) -> str:
         """:meth:`enqueue` for the connections that :func:`enqueue_async` takes."""
         command = connection, self.resource, self.name, self._encode(payload, post_init=True)
-        return await enqueue_async(
+        operation_id = await enqueue_async(
             *command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata
         )
+        if check := self._outbox and self._outbox._first_enqueue_check():
+            await run_async(connection, check)
+        return operation_id
 
     # -- serialisation ------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, TypeVar, overload
 from uuid import UUID
 
@@ -24,6 +25,8 @@ from ..embedding.loops import OwnerLoop, on_owner_loop
 from ..embedding.submitting import Submissions
 from ..embedding.timeouts import optional_seconds
 from ..operation_ids import new_operation_id
+from ..sources.drivers import Work
+from ..sources.sqlite_unread import check_file
 from .annotations import check_type, payload_type_of, result_type_of
 from .database.resource import check_handler
 from .definitions import Retry
@@ -48,6 +51,7 @@ class Outbox(OutboxResources):
     """
 
     _owner_loop: OwnerLoop | None = None
+    _has_enqueued = False
 
     # -- effects ------------------------------------------------------------------------------------
 
@@ -239,6 +243,13 @@ class Outbox(OutboxResources):
             command = with_metadata(command, dict(metadata))  # Copy the metadata, since it is sent later.
         check_command(command)
         return Handle(self._running, with_trace(command, current_trace()), effect, payload)
+
+    def _first_enqueue_check(self) -> Work[None] | None:
+        """The check of the first connection that enqueues while this process runs the node. Later ones cost nothing."""
+        if self._has_enqueued or self._submitter is None or not self._sources:
+            return None
+        self._has_enqueued = True
+        return partial(check_file, self._source_settings().values())
 
     # -- controls -----------------------------------------------------------------------------------
 

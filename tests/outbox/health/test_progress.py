@@ -14,6 +14,7 @@ from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.raft.core.events import TakeSnapshot
 from fencepost.resources.common.outcomes import waits
 
 from ...world import ONE, THREE, ResourceSpec, World
@@ -67,7 +68,7 @@ class Shop(World):
 
     def replace_leader(self, *, snapshot=False):
         if snapshot:
-            self.leader().loop.request_snapshot()
+            self.leader().loop.feed(TakeSnapshot(self.leader().loop.now()))
             self.advance(0.2)
             assert self.leader().raft.snapshot
         name = self.leader().name

@@ -12,6 +12,7 @@ import pytest
 from fencepost import EffectContext, Ending, Node, Outbox, Retry
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.config.cluster_files import client_address
+from fencepost.runtime.sources.sqlite import SCHEMA
 
 from ... import waiting
 from ...cli.running import run
@@ -105,3 +106,16 @@ def test_health_includes_a_source_and_an_undefined_resource_that_are_not_ok(shop
         assert unwell == {"gone", "source app"}
         check = ("check", "health", "--allow", "degraded")
         assert (shop.cli(*check).exit_code, shop.cli(*check, "--strict").exit_code) == (0, 8)
+
+
+@pytest.mark.parametrize(("file", "errors"), [("shop.db", 0), ("other.db", 1)])
+def test_rows_that_go_to_another_file_are_logged_once(shop, caplog, file, errors):
+    @shop.outbox.effect(resource="bank")
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    with closing(shop.connect("other.db")) as other, shop.single():
+        other.executescript(SCHEMA)
+        for number in range(3):
+            shop.order(pay, number, file)
+    assert caplog.text.count(f"{file}, which no source of this outbox reads") == errors
