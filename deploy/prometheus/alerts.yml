@@ -56,7 +56,7 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "Due work of {{ $labels.subject }} {{ $labels.name }} does not advance"}
       - alert: FencepostUnhealthy
-        expr: max by (job) (max_over_time(fencepost_findings{severity=~"failing|degraded|attention"}[2m])) > 0
+        expr: max by (job) (max_over_time(fencepost_findings{severity!~"paused|notice"}[2m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "The strict health check of {{ $labels.job }} keeps failing"}

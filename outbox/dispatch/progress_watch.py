@@ -34,7 +34,7 @@ class ProgressWatch(LoopObserver):
         self._effects = effects
         self._stall_after_ns = stall_after_ns
         self._progress: defaultdict[str, Progress] = defaultdict(lambda: Progress(stall_after_ns))
-        self._snapshot_ns = machine.cluster_time_ns
+        self._snapshot_ns = loop.raft.snapshot.last_time_ns if loop.raft.snapshot else 0
         self._cluster_changes = 0
         self._found: dict[str, WaitSearch] = {}
         self._search: Scan | None = None
@@ -58,7 +58,7 @@ class ProgressWatch(LoopObserver):
                         self._progress[resource].resumed_ns = entry.time_ns
 
     def restored(self, snapshot: Snapshot) -> None:
-        self._snapshot_ns, self._found, self._search = self._machine.cluster_time_ns, {}, None
+        self._snapshot_ns, self._found, self._search = snapshot.last_time_ns, {}, None
 
     def before_turn_ends(self, now: int) -> None:
         visited = 0

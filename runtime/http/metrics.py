@@ -66,7 +66,8 @@ def scrape(node: WiredNode) -> tuple[bytes, str]:
 
 
 def _findings(out: _Scrape, node: WiredNode) -> None:
-    counts: Counter[tuple[str, str, str, str]] = Counter()
+    # A series that is 0 lets a dashboard tell "no stall" from "no data".
+    counts = Counter({("resource", each.name, "stalled", "degraded"): 0 for each in node.effects.sessions()})
     for each in node.health.findings() if node.effects.token else ():
         name = ELSEWHERE if each.subject == "resource" and not node.effects.has_resource(each.name) else each.name
         counts[each.subject, name, each.cause, each.severity.value] += 1
