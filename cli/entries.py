@@ -174,6 +174,9 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "pause":
             return f"{'pause' if content['paused'] else 'resume'} {content['resource']}" + _note(content)
+        case "counterpart":
+            accepted = f", accepted by {content['by']}" if content.get("by") else ""
+            return f"record of {content['key']}{accepted}" + _note({"note": "", **content})
         case "uncertain":
             return f"possibly executed at {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "level" | "token.create" | "token.revoke" | "cert.revoke":

@@ -28,6 +28,7 @@ cluster = FencepostGroup(
         "transfer-leader": ".commands.cluster.handover:transfer_leader",
         "step-down": ".commands.cluster.handover:step_down",
         "events": ".commands.cluster.events:events",
+        "accept": ".commands.cluster.accept:accept",
         "upgrade": ".commands.cluster.upgrade:upgrade",
         "recover": ".commands.cluster.recover:recover",
     },

@@ -83,6 +83,7 @@ from .missing_machine import NoApplication, ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
+from .sources.memory.records import Records
 
 _LOG = get_logger("fencepost")
 
@@ -276,7 +277,7 @@ class WiredNode:
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
         self.sources = SourceCoordinator(
-            ports.sources, directory.cluster_id, self.effects, self.service, loop, self.machine
+            ports.sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
         )
         loop.observe(self.sources)
         self.health = HealthMonitor(
@@ -398,6 +399,7 @@ class WiredNode:
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
+        self._records = Records(self.directory, loop, self.machine, effects, self.levels, rows.require_leader)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),
@@ -406,7 +408,7 @@ class WiredNode:
             CommandCalls(
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
-            rows,
+            *(rows, self._records),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(
@@ -492,5 +494,6 @@ class WiredNode:
                 break
             was_running, wait_s = is_running, RECORD_S
         self.service.stop_admitting()
+        await self.sources.stamp_before_stop()
         if self.raft.configuration.voters != (self.identity.node_id,):
             await self.handover.hand_over(HAND_OVER_TIMEOUT_S)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import astuple
+
 from ..api.status import HistoryStatus
 from ..base.logs import get_logger
 from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.progress_watch import ProgressWatch
 from ..outbox.dispatch.resource_session import ASSESS_NS
-from ..outbox.health.facts import Facts, ResourceFacts
+from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
@@ -82,13 +84,17 @@ class HealthMonitor(LoopObserver):
             resources[session.name].dispatch = session.facts(now_ns)
         for name, wait in waits.items():
             resources[name].longest_wait, resources[name].explanation = wait, effects.explanation(wait.command)
+        records = self._sources.records
+        sources = {name: each.facts(now_ns) for name, each in self._sources.health().items()}
+        sources |= {name: SourceFacts(defined=False, counted=True) for name in records.vanished() if applied}
         return Facts(
             now_ns=now_ns,
             stall_after_ns=self._stall_after_ns,
             cluster_id=self._cluster_id,
             catching_up=leads and self.progress.searched_term != loop.raft.current_term,
             resources=resources,
-            sources={name: each.facts(now_ns) for name, each in self._sources.health().items()},
+            sources=sources,
+            disagreements=[astuple(each) for each in records.disagreements()],
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
         )
 

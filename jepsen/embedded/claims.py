@@ -16,9 +16,11 @@ from typing import Any
 from ...base.errors import ConfigurationError, FencepostError
 from ...base.token import FencingToken
 from ...runtime.application.definitions import ResourceFactory
+from ...runtime.sources.memory.comparison import DISPOSABLE
 from ...runtime.sources.settings import SourceSettings
 
-DISPOSABLE = "fencepost-disposable"
+__all__ = ["DISPOSABLE", "free_source", "in_use", "take_ledger"]
+
 _BEFORE_FIRST_TERM = FencingToken(1, 0)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from ...base.token import FencingToken
 from ...raft.ports import Clock, Randomness
@@ -13,12 +14,26 @@ from ..resource import Resource
 from ..state.codec import TIME_NS_MAX, OutcomeRow, Retention
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
+from ..status import Cause
 from .calls.batch import Batch
 from .calls.runtime import GuardedRuntime
 from .definition import Definition
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .proposing import NodeLoop
+
+MOMENTARY = Cause("", "")
+"""A hold that is part of a normal start, and is not reported."""
+
+
+class Guard(Protocol):
+    """Knows whether this log may have forgotten something that a source or a fence remembers."""
+
+    def hold(self, token: FencingToken) -> Cause | None:
+        """Why the leader with this token must not use any resource, or end commands at their deadlines."""
+
+    def claim_refused(self, name: str, step_down: Callable[[], None]) -> None:
+        """A resource has refused this leader's claim. The guard calls ``step_down``, unless it begins a hold."""
 
 
 @dataclass(slots=True)
@@ -58,6 +73,9 @@ class EffectsContext:
     stale_refusals: dict[str, int] = field(default_factory=dict)
     late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
+    guard: Guard | None = None
+    held: Cause | None = None
+    """The guard's hold that is in force in this term."""
     cleared_ns: int = TIME_NS_MAX
     """A command with a later not-before time waits, because a source may hold an unread cancellation of it."""
     late_source: str = ""

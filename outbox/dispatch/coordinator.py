@@ -31,7 +31,7 @@ from ..status import BlockedLanes, Paused, ResourceStatus
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .calls.runtime import EffectsRuntime, GuardedRuntime
-from .context import EffectsContext
+from .context import EffectsContext, Guard
 from .definition import Definition
 from .explanations import own_reason, pause_warnings, unread_reason
 from .limits import backlog_status
@@ -114,6 +114,9 @@ class EffectsCoordinator:
         self.replacements.request(changes)
         if self.acting is not None:
             self.acting.record_definitions()
+
+    def set_guard(self, guard: Guard) -> None:
+        self._context.guard = guard
 
     def clear_scheduled(self, cleared_ns: int, late_source: str) -> None:
         """Set :attr:`EffectsContext.cleared_ns` and :attr:`EffectsContext.late_source`."""

@@ -234,7 +234,8 @@ class Dispatcher:
         for each in commands:
             age_ns = 0
             # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
-            if (each.attempt or each.term != term) and (doubt := may_have_been_applied(machine, each, term)):
+            is_new = not each.attempt and each.term == term and not each.maybe_applied
+            if not is_new and (doubt := may_have_been_applied(machine, each, term)):
                 batch.doubts[each.index], age_ns = doubt, self._age_ns(each)
             batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns, now_ns))
             rows.append((each.index, each.attempt + 1))

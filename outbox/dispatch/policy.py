@@ -108,6 +108,8 @@ def began_ns(command: CommandRecord) -> int:
     """
     rows = command.history
     if any(row.note == UNRECORDED and row.index > command.lane_position for row in rows):
+        if command.not_before_ns and command.lane_position == command.index:
+            return command.not_before_ns  # A row that a source has kept was due before it entered this log.
         redriven_ns = max((row.time_ns for row in rows if row.index == command.lane_position), default=0)
         return max(command.submitted_ns, command.not_before_ns, redriven_ns)
     if command.lane_position != command.index:

@@ -60,11 +60,11 @@ def propose(
     """Append ``entries``. Calls ``applied`` when the last one is applied, or ``failed`` if leadership ends first."""
     is_last = [False] * (len(entries) - 1) + [True]
     append = proposer.propose_deferred if deferred else proposer.propose_internal
-    append(EntryKind.OUTBOX, [encode(entry) for entry in entries], _Sink(applied, failed), is_last)
+    append(EntryKind.OUTBOX, [encode(entry) for entry in entries], CallbackSink(applied, failed), is_last)
 
 
 @dataclass(slots=True)
-class _Sink:
+class CallbackSink:
     """Implements ``raft.node.waiters.proposals.ProposalSink``."""
 
     on_applied: Callable[[], None]

@@ -142,7 +142,10 @@ class ResourceSession:
         return True
 
     def block(self, reason: str, remedy: str) -> None:
-        self.blocked, self.last_error = True, f"{reason}; run:  {remedy}"
+        self.blocked, self.last_error = (
+            True,
+            f"{reason}; {remedy}" if self._context.held else f"{reason}; run:  {remedy}",
+        )
         self.dispatcher.health.note_error(reason, remedy, self._context.node_loop.cluster_time_ns())
         self._reloaded = False
         self.enter(ActivationState.FENCING)
@@ -274,7 +277,7 @@ class ResourceSession:
         self._on_success()
 
     def claim(self) -> None:
-        if self.claiming or self.blocked or self._authority.revoked:
+        if self.claiming or self.blocked or self._context.held or self._authority.revoked:
             return
         if self.retry is not None:
             self.retry.cancel()
@@ -323,7 +326,10 @@ class ResourceSession:
                 # through a restore without a new incarnation, or another cluster uses the resource.
                 step = "fencepost explain STALE_LEADER"
                 _LOG.error("generation_regression", **self._log_fields, error=text_of(error), next_step=step)
-            self._trouble(error)
+            if self._context.guard and isinstance(error, StaleLeader | DuplicateGeneration):
+                self._context.guard.claim_refused(self.name, partial(self._trouble, error))
+            else:
+                self._trouble(error)
             return
         self.last_error = ""
         self.enter(ActivationState.RECONCILING)

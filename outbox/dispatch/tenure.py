@@ -29,7 +29,7 @@ from ..state.transitions import AttemptVerdict
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .calls.timeouts import ASK_TIMEOUT_S
-from .context import EffectsContext
+from .context import MOMENTARY, EffectsContext
 from .deadlines import Deadlines
 from .follow_ups import LEVEL_TOO_LOW, UPGRADE, FollowUps
 from .proposing import propose
@@ -50,6 +50,7 @@ class Tenure:
         """Whether this node has applied everything that earlier leaders committed."""
         self._context = context
         context.unanswered.clear()
+        context.held = None
         context.running_apart = None
         self._stages = stages
         self._term_start_index = context.node_loop.term_start_index()
@@ -128,8 +129,21 @@ class Tenure:
         # Propose the successes that this node could not record in an earlier term before any activation entry. The
         # activation would otherwise put their commands in doubt or repeat them.
         self._context.late.propose(self._context.node_loop)
-        for session in self._sessions.values():
-            session.claim()
+        self._follow_guard(first=True)
+
+    def _follow_guard(self, *, first: bool = False) -> None:
+        """Claim the resources, unless the guard holds them back."""
+        held = self._context.guard.hold(self.token) if self._context.guard else None
+        if first or held != self._context.held:
+            self._context.held = held
+            self._block_or_unblock()
+            for session in self._sessions.values():
+                session.claim()
+
+    def mark_unrecorded(self, commands: list[CommandRecord]) -> None:
+        """Record that an earlier incarnation may have executed these commands, which were not in the backup."""
+        assert self._unrecorded is not None
+        self._unrecorded.mark_late(commands)
 
     def _activate(self, session: ResourceSession) -> Scan:
         """Fill the resource's queue and activate the resource. Starts when its activation entry is applied."""
@@ -148,8 +162,15 @@ class Tenure:
         If the feature level is too low for that, block the resources that use ``on_end`` until the level is raised.
         """
         self._follow_ups.record_definitions()
+        self._block_or_unblock()
+
+    def _block_or_unblock(self) -> None:
+        held = self._context.held
         for name, session in self._sessions.items():
-            if name in self._follow_ups.blocked and not session.blocked:
+            if held and held is not MOMENTARY:
+                if not (session.blocked and session.last_error.startswith(held.message)):
+                    session.block(held.message, held.remedy)
+            elif name in self._follow_ups.blocked and not session.blocked:
                 session.block(LEVEL_TOO_LOW, UPGRADE)
             elif session.blocked and name not in self._follow_ups.blocked:
                 session.unblock()
@@ -278,13 +299,15 @@ class Tenure:
             self.entries_applied(self._last_applied)
         scanning = self._scans.advance()
         if self.recovered:
+            self._follow_guard()
             if not self._follow_ups.is_current:
                 self.record_definitions()
             self._follow_ups.enqueue()
         if self.recovered and self._sessions:  # A node without resources does not propose a retention.
             self._deadlines.settle(self._context.retention)
         now_ns, cleared_ns = self._context.node_loop.cluster_time_ns(), self._context.cleared_ns
-        earliest = self._deadlines.pump(now_ns, cleared_ns, self._follow_ups.blocked) if self.recovered else 0
+        expires = self.recovered and not self._context.held
+        earliest = self._deadlines.pump(now_ns, cleared_ns, self._follow_ups.blocked) if expires else 0
         for session in self._sessions.values():
             wake_ns = session.pump(now_ns)
             if wake_ns and (not earliest or wake_ns < earliest):

@@ -25,7 +25,7 @@ from ..resource import Guarantee
 from ..state.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
 from ..state.command_state import CommandState
 from ..state.earlier_levels import was_fenced
-from ..state.record import CommandRecord
+from ..state.record import AT_REST, CommandRecord
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
 from .context import EffectsContext
@@ -76,6 +76,14 @@ class UnrecordedAttempts:
             self._held |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
             self.pump()
             yield len(part)
+
+    def mark_late(self, commands: list[CommandRecord]) -> None:
+        """Mark those of these commands that have been due, although this incarnation has submitted them."""
+        now_ns = self._context.node_loop.cluster_time_ns() + self._context.node_loop.time_uncertainty_ns()
+        unmarked = (each for each in commands if each.state not in AT_REST and not each.maybe_applied)
+        due = sorted((each for each in unmarked if each.not_before_ns <= now_ns), key=_resource)
+        for _, group in groupby(due, _resource):
+            self._mark(list(group))
 
     def pump(self) -> None:
         if self._held and self._context.machine.level >= 3:

@@ -90,6 +90,8 @@ class SourceFacts:
     unread_tables: Sequence[str] = ()
     """The database's other outbox tables that have rows, and that no node reads."""
     missing_migration: str = ""
+    """What an operator has to do before the source is compared with the log, and can keep rows."""
+    keep_rows: bool = False
 
 
 @dataclass(slots=True, kw_only=True)

@@ -162,8 +162,13 @@ def _of_source(name: str, source: SourceFacts) -> Iterator[Finding]:
         row_id, error = source.first_refused
         remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else REFUSED_REMEDY
         yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {error}", remedy)
-    if source.missing_migration:
-        yield found(Severity.NOTICE, "missing-migration", source.missing_migration)
+    if source.missing_migration and source.keep_rows:
+        yield found(
+            Severity.DEGRADED, "missing-migration", "it has keep_rows, but keeps none", source.missing_migration
+        )
+    elif source.missing_migration:
+        message = "a lost disk or a restored database could go unnoticed"
+        yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
 
 
 def _named(command: CommandRecord) -> str:

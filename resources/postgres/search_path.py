@@ -33,7 +33,8 @@ _READ_MISPLACED = f"""SELECT relname AS name, format('fencepost.%I', relname) AS
             WHERE schema <> 'fencepost' AND to_regclass(format('%I.%I', schema, stored.relname)) IS NOT NULL LIMIT 1
         ) AS twin
     FROM pg_class AS stored WHERE relnamespace = 'fencepost'::regnamespace AND relkind IN ('r', 'p', 'v', 'm', 'f')
-        AND relname <> ALL($1::name[]) AND relname NOT IN ('fencepost_outbox', 'fencepost_source') ORDER BY relname"""
+        AND relname <> ALL($1::name[])
+        AND relname NOT IN ('fencepost_outbox', 'fencepost_source', 'fencepost_kept') ORDER BY relname"""
 
 
 async def hide_ledger(connection: Any) -> bool:

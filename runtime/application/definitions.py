@@ -104,12 +104,14 @@ def dispatch_policy(name: str, rate: str | None, burst: int | None, limits: Limi
     return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst), limits=limits)
 
 
-def source_table(name: str, place: Mapping[str, object], poll_s: Duration | None, **more: object) -> dict[str, Any]:
+def source_table(
+    name: str, place: Mapping[str, object], durations: Mapping[str, Duration | None], **more: object
+) -> dict[str, Any]:
     """The arguments of ``Outbox.source`` as a ``[sources.NAME]`` table. Raises :class:`ConfigurationError`."""
     if sum(value is not None for value in place.values()) != 1:
         raise ConfigurationError(f"source {name!r} needs exactly one of {', '.join(place)}")
-    poll = None if poll_s is None else format_duration(duration_ns(poll_s))
-    given = {"kind": "url" if place["path"] is None else "sqlite", **place, "poll": poll, **more}
+    times = {key: format_duration(duration_ns(each)) for key, each in durations.items() if each is not None}
+    given = {"kind": "url" if place["path"] is None else "sqlite", **place, **times, **more}
     table = {key: str(value) if isinstance(value, Path) else value for key, value in given.items() if value is not None}
     source_of(name, table)
     return table

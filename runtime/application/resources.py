@@ -229,6 +229,7 @@ class OutboxResources:
         url_file: Path | str | None = None,
         poll_s: Duration | None = None,
         wait_for_cancellations: bool = True,
+        keep_rows: Duration | None = None,
         notify: bool | None = None,
         ca_file: Path | str | None = None,
         cert_file: Path | str | None = None,
@@ -243,9 +244,10 @@ class OutboxResources:
             if name in self._sources:
                 raise ConfigurationError(f"source {name!r} is defined twice")
             place = {"path": path, "url": url, "url_env": url_env, "url_file": url_file}
+            durations = {"poll": poll_s, "keep_rows": keep_rows}
             more = {"notify": notify, "ca_file": ca_file, "cert_file": cert_file}
             self._sources[name] = source_table(
-                name, place, poll_s, wait_for_cancellations=wait_for_cancellations, **more
+                name, place, durations, wait_for_cancellations=wait_for_cancellations, **more
             )
 
     # -- hooks --------------------------------------------------------------------------------------

@@ -23,9 +23,9 @@ from ...storage.directory.identity import ensure_identity
 from ..config.cluster_files import HTTP_PORT_OFFSET, client_address
 from ..embedding.running_node import RunningNode, as_error
 from ..embedding.settings import NodeSettings
-from ..sources.ownership import check_owner, overtaken
+from ..sources.ownership import check_claim, check_owner
 from ..sources.settings import create_table
-from ..sources.table import Owner
+from ..sources.table import Memory, Owner
 from . import hosts
 from .outbox import Outbox
 from .runtimes import Runtime, runtime_on
@@ -240,7 +240,7 @@ class SingleNode:
             node = self._make(settings, outbox=self._outbox, start_wait_s=0)
             self._taken_in, self._outbox._take_in = self._outbox._revision, self._take_in
             node._runtime = self._runtime or node._runtime
-            node._before_start = partial(self._refuse_older_copy, owners)
+            node._before_start = partial(self._check_claims, owners)
             try:
                 self.node = await node.__aenter__()
             except ConfigurationError as error:
@@ -250,16 +250,12 @@ class SingleNode:
             if len(node.status.voters) == 1:  # No other node can lead, so there is nothing to wait for.
                 node._started.server.loop.campaign()
 
-    def _refuse_older_copy(self, owners: dict[str, Owner | None], running: RunningNode) -> None:
-        """A lone voter begins every term itself, so a later one in a fence proves that its directory is out of date.
-
-        If it started, its elections would soon pass the fence, and it would repeat what the newer copy has executed.
-        """
-        raft = running.server.loop.raft
-        own = running.server.directory.incarnation, raft.current_term
-        for name, owner in owners.items():
-            if owner and (owner.incarnation, owner.term) > own and len(raft.configuration.voters) == 1:
-                raise overtaken(name, owner, self._data_dir, "a newer copy of this data directory")
+    def _check_claims(self, memories: dict[str, Memory], running: RunningNode) -> None:
+        """A lone voter begins every term itself, so a claim of a later term cannot come from its own log."""
+        raft, directory = running.server.loop.raft, running.server.directory
+        own = Owner(directory.cluster_id, directory.incarnation, raft.current_term)
+        for name, memory in memories.items() if len(raft.configuration.voters) == 1 else ():
+            check_claim(name, memory, own, self._data_dir)
 
 
 def _done() -> Future[None]:

@@ -81,7 +81,10 @@ def _on_end_problems(configuration: NodeConfiguration, extensions: Extensions) -
 def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
     """The sources by name. Raises :class:`ConfigurationError`."""
     sources = [each.resolved(environment) for each in configuration.sources.values()]
-    return {each.name: Source(each.kind, each.connector(environment), each.wait_for_cancellations) for each in sources}
+    return {
+        each.name: Source(each.kind, each.connector(environment), each.wait_for_cancellations, each.keep_ns)
+        for each in sources
+    }
 
 
 @dataclass

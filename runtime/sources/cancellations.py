@@ -13,7 +13,7 @@ The cancellation is deleted last. After any interruption, the next relay therefo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -42,8 +42,15 @@ CANCEL_IN_DOUBT_LEVEL = 4
 
 class Cancellations:
     def __init__(
-        self, source: str, tenure: Tenure, loop: RaftLoop, machine: OutboxMachine, service: ClientService
+        self,
+        source: str,
+        tenure: Tenure,
+        loop: RaftLoop,
+        machine: OutboxMachine,
+        service: ClientService,
+        no_repeat: Callable[[str], object],
     ) -> None:
+        self._no_repeat = no_repeat
         self._source = source
         self._tenure = tenure
         self._loop = loop
@@ -67,6 +74,15 @@ class Cancellations:
         await self._cancel(list(notes))
         self.read_ns, self.awaited_since = read_ns, None
         self._loop.wake()
+
+    async def repeat(self, notes: Mapping[str, str]) -> None:
+        """Cancel commands of a restored log. Unlike :meth:`deliver`, this does not affect rows that come later."""
+        self.notes.update(notes)
+        try:
+            await self._cancel(list(notes))
+        finally:
+            for name in notes:
+                self.notes.pop(name, None)
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         """Called before any of these entries' commands can start."""
@@ -105,7 +121,7 @@ class Cancellations:
                 await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
             if self._service.knows(name):
                 # A different command with the same id is left for the relay to refuse.
-                if not self._service.refusal(command):
+                if not self._service.refusal(command) and (name in self.notes or not self._no_repeat(name)):
                     done.append(row)
             elif name in self.notes:
                 try:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from ...api.status import RefusedRow, SourceStatus
@@ -18,21 +20,30 @@ from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import TIME_NS_MAX
 from ...outbox.state.machine import OutboxMachine
 from ...raft.core.entry import Entry
+from ...raft.core.events import RoleChange
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
+from .memory.exchange import Exchange
+from .memory.guard import DispatchGuard
+from .memory.kept import KeptRows
+from .memory.records import Records
 from .relay import Progress, Relay
 from .submitter import BatchSubmitter
 from .table import Owner, Table, qualified
 
 _LOG = get_logger("fencepost.sources")
 
+LAST_STAMP_S = 0.5
+"""How long a planned stop waits for the sources to record how far the log has got."""
+
 
 class Source(NamedTuple):
     kind: str
     connect: Callable[[], Table]
     wait_for_cancellations: bool = False
+    keep_ns: int = 0
 
 
 class SourceCoordinator(LoopObserver):
@@ -49,7 +60,11 @@ class SourceCoordinator(LoopObserver):
         service: ClientService,
         loop: RaftLoop,
         machine: OutboxMachine,
+        records: Records,
     ) -> None:
+        self.records = records
+        self._guard = DispatchGuard(records, loop, machine)
+        effects.set_guard(self._guard)
         self.sources: dict[str, Source] = {}
         self._cluster_id = cluster_id
         self._effects = effects
@@ -75,7 +90,12 @@ class SourceCoordinator(LoopObserver):
                 self._cancellations.pop(name, None)
             else:
                 self.sources[name] = source
+        self._guard.redefine(list(self.sources), [name for name, each in self.sources.items() if each.keep_ns])
         self._effects.clear_scheduled(0 if self.sources else TIME_NS_MAX, "")
+
+    def role_changed(self, change: RoleChange) -> None:
+        if change.leader and not self._guard.first_term:
+            self._guard.first_term = change.term
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if self._tenure is self._effects.acting:
@@ -145,13 +165,36 @@ class SourceCoordinator(LoopObserver):
     def _start(self, name: str, tenure: Tenure) -> None:
         loop = asyncio.get_running_loop()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
-        submitter = BatchSubmitter(self._service, self._effects.now_ns, tenure.authority.valid)
+        source, records, now_ns = self.sources[name], self.records, self._effects.now_ns
+        no_repeat, parts = partial(records.refusal, name), (tenure, self._loop, self._machine, self._service)
+        submitter = BatchSubmitter(
+            self._service, now_ns, lambda: tenure.authority.valid() and not records.halt(), no_repeat
+        )
         if name not in self._cancellations:
-            self._cancellations[name] = Cancellations(name, tenure, self._loop, self._machine, self._service)
-        connect = self.sources[name].connect
-        relay = Relay(name, connect, owner, self._known_effects, submitter, self._cancellations[name], loop)
-        self._running[name] = relay, SourceHealth(name, relay.progress, self._effects.now_ns())
+            self._cancellations[name] = Cancellations(name, *parts, no_repeat)
+        cancellations = self._cancellations[name]
+        kept = KeptRows(name, *parts, cancellations) if name in self._guard.unread else None
+        compared = partial(self._guard.compared, tenure.token, name)
+        exchange = Exchange(name, source.keep_ns, records, tenure, now_ns, kept, compared)
+        relay = Relay(name, source.connect, owner, self._known_effects, submitter, cancellations, exchange, loop)
+        self._running[name] = relay, SourceHealth(name, relay.progress, now_ns(), exchange)
         self.runtime.run(relay.run, _ended)
+
+    async def stamp_before_stop(self) -> None:
+        """Bring the sources' stamps up to date, unless a successor is waiting to take over unfinished commands."""
+        if self.records.activity()[0] and not self._loop.is_sole_voter():
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_STAMP_S):
+                for relay, _ in list(self._running.values()):
+                    relay.exchange.hurry = True
+                    while (
+                        relay.progress.state != "unavailable"
+                        and not relay.stop.done()
+                        and await relay.exchange.is_outdated()
+                    ):
+                        self.runtime.run(relay.wake, _ended)
+                        await asyncio.sleep(LAST_STAMP_S / 100)
 
     def relay(self, name: str) -> Relay:
         if name not in self._running:

@@ -6,6 +6,7 @@ from ...base.units import SECOND
 from ...outbox.dispatch.health import HealthTracker
 from ...outbox.health.facts import SourceFacts
 from ...outbox.status import Cause, Health
+from .memory.exchange import Exchange
 from .relay import Progress
 from .table import Survey
 
@@ -14,7 +15,8 @@ FIRST_ROW_NS = 5 * SECOND
 
 
 class SourceHealth:
-    def __init__(self, name: str, progress: Progress, now_ns: int) -> None:
+    def __init__(self, name: str, progress: Progress, now_ns: int, exchange: Exchange | None = None) -> None:
+        self._exchange = exchange
         self.tracker = HealthTracker(name, now_ns, subject="source")
         self._progress = progress
         self._counts = (0, 0, 0)
@@ -35,6 +37,8 @@ class SourceHealth:
             waiting_since_ns=None if holding else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
         )
+        if self._exchange:
+            facts.missing_migration, facts.keep_rows = self._exchange.missing_migration, bool(self._exchange.keep_ns)
         if survey and survey.refused_rows:
             row_id, *_, error = survey.refused_rows[0]
             facts.refused = survey.refused

@@ -1,4 +1,8 @@
-"""Tells a lone node before its start whether its data directory still belongs with the application's database."""
+"""Refuses to start a lone node on a data directory that does not belong with the application's database.
+
+A release that fails leaves its predecessor running, which is better than one that starts and halts. Before its start
+the node has not applied its log, so only the claim is compared here. The relay compares the rest.
+"""
 
 from __future__ import annotations
 
@@ -6,42 +10,46 @@ import os
 import shlex
 from pathlib import Path
 
-from ...base.errors import ConfigurationError, FencepostError
+from ...base.errors import ConfigurationError, FencepostError, WrongCluster
 from ...storage.directory.formatting import Identity
+from .memory.comparison import DEV_CLUSTER, Log, compare, is_overtaken
 from .settings import SourceSettings
-from .table import Owner
+from .table import Memory, Owner
 
-DEV_CLUSTER = "dev"
-"""The cluster id of every node that ``fencepost dev`` founds."""
+__all__ = ["DEV_CLUSTER", "check_claim", "check_owner"]
+
+_ANY_TERM = 2**63
 
 
-async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) -> Owner | None:
-    """Return the table's owner. Raises :class:`ConfigurationError` for another cluster or a later incarnation."""
+async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) -> Memory:
+    """Read the source's side. Raises :class:`ConfigurationError` for another cluster or a later incarnation."""
     table = source.connector(os.environ)()
     try:
-        owner = await table.owner()
+        memory = await table.memory()
     except FencepostError:
-        return None  # The relay reports a database that is unavailable or has no table, and keeps trying.
+        return Memory()  # The relay reports a database that is unavailable or has no table, and keeps trying.
     finally:
         await table.close()
-    if owner is None or (owner.cluster == node.cluster_id and owner.incarnation <= node.incarnation):
-        return owner
-    if owner.cluster == node.cluster_id:
-        raise overtaken(source.name, owner, data_dir, "another data directory, or by fencepost dev without one")
-    step = "use the data directory that has that cluster's commands, which fencepost dev takes as --data-dir"
-    if owner.cluster == DEV_CLUSTER:
-        step = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
-    raise ConfigurationError(
-        f"source {source.name!r} belongs to cluster {owner.cluster!r}, and this node does not",
-        next_step=f"{step}; or, to abandon that cluster, execute DELETE FROM fencepost_source, start the node, and run "
-        f"fencepost resource release for each resource that reports WRONG_CLUSTER",
-    )
+    check_claim(source.name, memory, Owner(node.cluster_id, node.incarnation, _ANY_TERM), data_dir)
+    return memory
 
 
-def overtaken(source: str, owner: Owner, data_dir: Path, by: str) -> ConfigurationError:
-    """A forced recovery is the way on, because it treats the unfinished commands as possibly executed."""
-    return ConfigurationError(
-        f"source {source!r} was used since with {by}",
-        next_step="use that directory if you have it; to go on with this one:  fencepost cluster recover --unsafe "
-        f"--data-dir {shlex.quote(str(data_dir))} --incarnation {owner.incarnation + 1}",
-    )
+def check_claim(name: str, memory: Memory, own: Owner, data_dir: Path) -> None:
+    """Raises :class:`ConfigurationError` if the table was claimed by another cluster, or after the token ``own``."""
+    try:
+        compare(name, memory, Log(own))
+    except WrongCluster as error:
+        raise ConfigurationError(error.message, next_step=error.next_step) from None
+    if memory.owner and is_overtaken(memory, own):
+        other = "a newer copy of this data directory"
+        if memory.owner.incarnation > own.incarnation:
+            other = "another data directory, or by fencepost dev without one"
+        counted = (
+            f", which had {stamp.unfinished} unfinished commands" if (stamp := memory.stamp) and stamp.history else ""
+        )
+        # A forced recovery is the way on, because it treats the unfinished commands as possibly executed.
+        raise ConfigurationError(
+            f"source {name!r} was used since with {other}{counted}",
+            next_step="use that directory if you have it; to go on with this one:  fencepost cluster recover --unsafe "
+            f"--data-dir {shlex.quote(str(data_dir))} --incarnation {memory.owner.incarnation + 1}",
+        )

@@ -24,7 +24,16 @@ from ...resources.common.errors import unavailable
 from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
 from .postgres_connection import SourceConnection
-from .postgres_schema import IDLE_LOCK, MIGRATION, SCHEMA, check_tables, create_tables
+from .postgres_schema import (
+    HAS_KEPT,
+    HAS_MEMORY,
+    IDLE_LOCK,
+    MEMORY_MIGRATION,
+    MIGRATION,
+    SCHEMA,
+    check_tables,
+    create_tables,
+)
 from .postgres_unread import unread_tables
 from .table import (
     ADDED_COLUMNS,
@@ -33,23 +42,33 @@ from .table import (
     CANCELS,
     CLAIM,
     FIRST_ID,
+    KEPT_COLUMNS,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
+    NOT_DELETED,
+    PRUNED_AT_ONCE,
     READ_OWNER,
+    SEIZE,
+    STAMP_COLUMNS,
     TEXT_BYTES_MAX,
     UNDEFINED,
+    Kept,
     Location,
+    Memory,
     Owner,
     Row,
     Skipped,
+    Stamp,
     Survey,
+    TableChanged,
+    check_serial,
     count_rows,
     poll_delay_s,
     read_by_operation_id,
     read_refused,
 )
 
-__all__ = ["MIGRATION", "SCHEMA", "PostgresTable"]
+__all__ = ["MEMORY_MIGRATION", "MIGRATION", "SCHEMA", "PostgresTable"]
 
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
@@ -125,6 +144,7 @@ WITH state AS MATERIALIZED (
 ), batch AS ({_BATCH} WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS})
 SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE start) < {_LAST},
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
+    (SELECT (to_json(s.*) ->> 'serial')::bigint FROM fencepost_source s WHERE id = 1),
     {_IS_MIGRATED}, {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
     array_agg(({_ROW}))
@@ -137,6 +157,37 @@ _LOCK_UNCHANGED = f"""ARRAY(
 _DELETE = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids),
         deleted AS (DELETE FROM fencepost_outbox WHERE id = ANY((TABLE locked)::bigint[]) RETURNING id)
     SELECT ARRAY(TABLE deleted), cardinality(array_remove(ids, NULL)) FROM locked"""
+_IS_OWNER = "id = 1 AND (cluster, incarnation, term) = ($1::text, $2::bigint, $3::bigint)"
+# The claim is locked first, so that no row is deleted without its stamp if another leader claims the table meanwhile.
+_DELETE_AND_STAMP = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids
+        WHERE (SELECT true FROM fencepost_source WHERE {_IS_OWNER} AND serial >= $6 FOR UPDATE)),
+    deleted AS (DELETE FROM fencepost_outbox WHERE id = ANY((TABLE locked)::bigint[]) RETURNING {{}}), {{}}
+    stamped AS (UPDATE fencepost_source SET history = $7, history_incarnation = $8,
+        serial = greatest(serial, $9::bigint), unfinished = $10, taken = taken + (SELECT count(*) FROM deleted)
+        WHERE id = 1 AND EXISTS (TABLE locked) RETURNING {STAMP_COLUMNS})
+    SELECT ARRAY(SELECT id FROM deleted), cardinality(array_remove(ids, NULL)), stamped.* FROM locked, stamped"""
+_STAMP = _DELETE_AND_STAMP.format("id", "")
+_KEEP = _DELETE_AND_STAMP.format(
+    KEPT_COLUMNS, f"kept AS (INSERT INTO fencepost_kept (serial, {KEPT_COLUMNS}) SELECT $9::bigint, * FROM deleted),"
+)
+_OFFER = f"UPDATE fencepost_source SET offered = $4 WHERE {_IS_OWNER} RETURNING serial"
+_LAYOUT = f"""SELECT {HAS_MEMORY}, {HAS_KEPT} AND {_IS_MIGRATED}
+    AND NOT row_security_active(to_regclass('fencepost_kept'))
+    AND (SELECT bool_and(has_table_privilege(to_regclass('fencepost_kept'), needed))
+        FROM unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) AS needed)"""
+_SELECT_KEPT = """SELECT id::bigint, 0 AS version, operation_id::text, resource::text, effect::text, lane::text,
+    payload::text,{added} error::text, coalesce(date_part('epoch', created_at), 0) AS created"""
+_KEPT = f"""SELECT {_ROW}, serial, error, created FROM (
+    SELECT *, sum(octet_length(payload)) OVER (ORDER BY id, serial ROWS UNBOUNDED PRECEDING) AS total FROM (
+        ({_SELECT_KEPT}, serial FROM fencepost_kept WHERE serial + 0 > $4::bigint AND (id, serial) > (
+            coalesce($6::bigint, (SELECT min(id + 0) FROM fencepost_kept WHERE serial > $4)), $7::bigint)
+            ORDER BY id, serial LIMIT {BATCH_ROWS})
+        UNION ALL {_SELECT_KEPT}, {NOT_DELETED} FROM fencepost_outbox o
+            WHERE id = ANY($5::bigint[]) AND (id, {NOT_DELETED}) > (coalesce($6, {_FIRST}), $7) AND {_READY}
+    ) AS taken ORDER BY id, serial LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS} ORDER BY id, serial"""
+_PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial < $1 AND serial <= (SELECT max(serial) FROM
+        (SELECT serial FROM fencepost_kept WHERE serial < $1 ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)
+    RETURNING 1) SELECT count(*) >= {PRUNED_AT_ONCE} FROM pruned"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(ARRAY(
@@ -174,6 +225,7 @@ class PostgresTable:
         bounds = PostgresBounds(statement_ns=STATEMENT_TIMEOUT_S * 10**9)
         self._connection = SourceConnection(name, url, bounds=bounds, tls=tls or TlsFiles())
         self.poll_s = poll_s
+        self.stamp: Stamp | None = None
         self._notify = notify
         self._notified = asyncio.Event()
         self._idle: Session | None = None
@@ -196,13 +248,26 @@ class PostgresTable:
     async def clear(self, table: str) -> None:
         await self._connection.fetch(f"DELETE FROM {table}")
 
-    async def claim(self, owner: Owner, effects: Collection[str]) -> None:
+    async def memory(self) -> Memory:
+        async with self._connection.transaction() as session:
+            return await self._memory(session)
+
+    async def _memory(self, session: Session, lock: str = "") -> Memory:
+        await check_tables(session, self._name, self._connection.place)
+        row = await session.fetchval(f"SELECT (SELECT to_json(s.*)::text FROM fencepost_source s {lock})")
+        has_columns, can_keep = await session.fetchrow(_LAYOUT)
+        return Memory.of(row and json.loads(row), has_columns=has_columns, can_keep=can_keep)
+
+    async def claim(self, owner: Owner, effects: Collection[str], compared: Memory | None = None) -> None:
         self._owner = owner
         while True:
             async with self._connection.transaction() as session:
-                await check_tables(session, self._name, self._connection.place)
+                memory = await self._memory(session, "FOR UPDATE")
+                if compared not in (None, memory):
+                    raise TableChanged
                 self._migrated = await session.fetchval(f"SELECT {_IS_MIGRATED}")
-                await session.execute(CLAIM, *owner)
+                await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
+                self.stamp, compared = memory.stamp, memory._replace(owner=owner)
                 owner.check(await session.fetchrow(READ_OWNER))
                 if not await session.fetch(_RETRY_UNDEFINED, _json(effects)):
                     return
@@ -211,7 +276,7 @@ class PostgresTable:
         self._notified.clear()
         read = _read(await self._connection.text_format(), self._migrated)
         [result] = await self._connection.fetch(read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id)
-        self._snapshot, self._fingerprint, written, owner, migrated, *doubts, more, found = result
+        self._snapshot, self._fingerprint, written, owner, serial, migrated, *doubts, more, found = result
         # The table's columns have changed. Read again, or rows could be executed before their ``not_before`` time.
         if migrated != self._migrated:
             self._migrated = migrated
@@ -222,6 +287,7 @@ class PostgresTable:
             self._idle = None
             await self._connection.fetch("SELECT pg_advisory_unlock_all()")
         self._owner.check(owner)
+        check_serial(self.stamp, serial)
         rows = sorted(starmap(Row, await self._connection.decode(found or ())))
         self._quiet_reads = 0 if written else self._quiet_reads + 1
         self._next_id = rows[-1].id + 1 if more else _LAST
@@ -255,20 +321,42 @@ class PostgresTable:
     def rewind(self) -> None:
         self._snapshot = None
 
-    async def settle(self, done: Sequence[Row], refused: Sequence[tuple[Row, str]]) -> set[int]:
+    async def settle(
+        self, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None = None, *, keep: bool = False
+    ) -> set[int]:
         async def change(sql: str, rows: Sequence[Row], *more: object) -> Any:
             ids, versions = [row.id for row in rows], [row.version for row in rows]
-            return await self._connection.fetch(sql, *self._owner, ids, versions, *more) if rows else []
+            return await self._connection.fetch(sql, *self._owner, ids, versions, *more)
 
-        [(deleted, locked)] = await change(_DELETE, done) or [([], 0)]
+        if stamp and self.stamp:
+            if not (found := await change(_KEEP if keep else _STAMP, done, self.stamp.serial, *stamp[:4])):
+                raise TableChanged
+            [(deleted, locked, *stored)] = found
+            self.stamp = Stamp(*stored)
+        else:
+            [(deleted, locked)] = await change(_DELETE, done) if done else [([], 0)]
         if len(deleted) < locked:
             raise ConfigurationError(
                 f"source {self._name!r}: a trigger or policy on fencepost_outbox keeps relayed rows from being deleted",
                 next_step="exempt the source's role from it; a row that outlasts the retention is executed again",
             )
-        marked = await change(_MARK, [row for row, _ in refused], [error for _, error in refused])
+        marked = await change(_MARK, [row for row, _ in refused], [error for _, error in refused]) if refused else []
         self._fingerprint += sum(blocker for _, blocker in marked)
         return {*deleted, *(row_id for row_id, _ in marked)}
+
+    async def offer(self, row_ids: Collection[int]) -> None:
+        found = await self._connection.fetch(_OFFER, *self._owner, json.dumps(list(row_ids)))
+        check_serial(self.stamp, found[0][0] if found else None)
+
+    async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
+        query = _read(await self._connection.text_format(), True, _KEPT)
+        position = (after.row.id, after.serial) if after else (None, 0)
+        found = await self._connection.fetch(query, *_skip(Skipped()), since, list(offered), *position)
+        return [Kept(Row(*each[:-3]), *each[-3:]) for each in await self._connection.decode(found)]
+
+    async def prune(self, before: int) -> bool:
+        [(more,)] = await self._connection.fetch(_PRUNE, before)
+        return bool(more)
 
     async def wait(self, empty_reads: int) -> None:
         session = await self._connection.open()

@@ -5,12 +5,30 @@ from __future__ import annotations
 from ...base.errors import ConfigurationError
 from ...resources.postgres.connection import Session
 from .postgres_policies import restricted_table
-from .table import OWNER_COLUMNS, POSTGRES_ADDED, Location, needs_migration, not_initialised
+from .table import (
+    MEMORY_COLUMNS,
+    MEMORY_DEFINITIONS,
+    OWNER_COLUMNS,
+    POSTGRES_ADDED,
+    Location,
+    needs_migration,
+    not_initialised,
+)
 
 IDLE_LOCK = "1718644591, 'fencepost_outbox'::regclass::oid::integer"
 _CREATION_LOCK = "1718644591, 0"
 """Processes may create the tables at the same time, and IF NOT EXISTS is not safe against races."""
 
+_KEPT_TABLE = """\
+CREATE TABLE IF NOT EXISTS fencepost_kept (
+    serial bigint NOT NULL,
+    id bigint NOT NULL,
+    operation_id text, resource text, effect text, lane text, payload text, error text,
+    created_at timestamptz, not_before timestamptz, deadline timestamptz, metadata text,
+    PRIMARY KEY (id, serial)
+);
+CREATE INDEX IF NOT EXISTS fencepost_kept_serial ON fencepost_kept (serial);
+"""
 # The payload is text because a json column refuses parameters that a driver declares as strings.
 SCHEMA = f"""\
 CREATE TABLE IF NOT EXISTS fencepost_outbox (
@@ -31,7 +49,8 @@ CREATE INDEX IF NOT EXISTS fencepost_outbox_transaction ON fencepost_outbox (tra
 CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (left(lane, 512))
     WHERE error IS NOT NULL AND lane <> '';
 CREATE TABLE IF NOT EXISTS fencepost_source (
-{OWNER_COLUMNS}
+{OWNER_COLUMNS},
+{MEMORY_DEFINITIONS}
 );
 CREATE OR REPLACE FUNCTION fencepost_outbox_notify() RETURNS trigger LANGUAGE plpgsql
     AS $$ BEGIN NOTIFY fencepost_outbox; RETURN NULL; END $$;
@@ -39,14 +58,24 @@ DROP TRIGGER IF EXISTS fencepost_notify ON fencepost_outbox;
 CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEMENT
     WHEN (NOT pg_try_advisory_xact_lock_shared({IDLE_LOCK}))
     EXECUTE FUNCTION fencepost_outbox_notify();
-"""
+{_KEPT_TABLE}"""
 MIGRATION = """\
 ALTER TABLE fencepost_outbox
     ADD COLUMN not_before timestamptz,
     ADD COLUMN deadline timestamptz,
     ADD COLUMN metadata text;
 """
+MEMORY_MIGRATION = _KEPT_TABLE + "".join(
+    f"ALTER TABLE fencepost_source ADD COLUMN IF NOT EXISTS {name} {kind};\n" for name, kind in MEMORY_COLUMNS.items()
+)
 
+HAS_MEMORY = f"""(SELECT count(*) = {len(MEMORY_COLUMNS)} FROM pg_attribute
+    WHERE attrelid = to_regclass('fencepost_source') AND attname IN {tuple(MEMORY_COLUMNS)})"""
+HAS_KEPT = """coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_kept'))
+    = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_outbox')), false)"""
+"""A table in a later schema of the search path would be that of another source."""
+_MAY_MIGRATE = """SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
+    FROM pg_class WHERE oid = to_regclass('fencepost_source')"""
 _HAS_TABLES = "SELECT to_regclass('fencepost_outbox') IS NOT NULL AND to_regclass('fencepost_source') IS NOT NULL"
 _READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_outbox', schema)) IS NOT NULL, schema
     FROM unnest(current_schemas(false)) AS schema"""
@@ -78,8 +107,15 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
         await session.execute(SCHEMA)  # Run only when needed: even IF NOT EXISTS takes a lock that blocks writers.
     if migrate := needs_migration(source, await session.fetch(POSTGRES_ADDED)):
         await session.execute(MIGRATION)
+    # Older tables work as they are, so a role that may not change them must still be able to start.
+    complete = await session.fetchval(f"SELECT {HAS_MEMORY} AND {HAS_KEPT}")
+    if not complete and (complete := await session.fetchval(_MAY_MIGRATE)):
+        await session.execute(
+            "SELECT set_config('search_path', $1 || ',' || current_setting('search_path'), true)", target
+        )
+        await session.execute(MEMORY_MIGRATION)
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
-    return Location(f"{target}.fencepost_outbox", skipped, migrate)
+    return Location(f"{target}.fencepost_outbox", skipped, migrate, complete)
 
 
 async def check_tables(session: Session, source: str, place: str) -> None:

@@ -17,10 +17,11 @@ from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
 from .cancellations import Cancellations
+from .memory.exchange import Exchange
 from .rows import command_of, marked, notes_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
-from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, qualified
+from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
 
 T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
@@ -60,6 +61,7 @@ class Relay:
         effects: Collection[str],
         submitter: BatchSubmitter,
         cancellations: Cancellations,
+        exchange: Exchange,
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
         """``effects`` has the :func:`~.table.qualified` name of each effect that this node defines."""
@@ -71,6 +73,7 @@ class Relay:
         self._effects = effects
         self._submitter = submitter
         self._cancellations = cancellations
+        self.exchange = exchange
         self._node_loop = node_loop
         self._skipped = Skipped()
         self.stop: Future[None] = Future()
@@ -106,6 +109,9 @@ class Relay:
                     try:
                         with as_source(self._name):
                             await self._relay()
+                    except TableChanged:
+                        await asyncio.sleep(RESUME_S / 10)
+                        continue
                     except Exception as error:  # No failure of a source may stop the node or the relay.
                         self._failed(error)
                     await asyncio.sleep(RETRY_S)
@@ -113,7 +119,7 @@ class Relay:
             await asyncio.gather(self._table.close(), self._survey_table.close())
 
     async def _relay(self) -> None:
-        await self._table.claim(self._owner, self._effects)
+        await self.exchange.begin(self._table, self._owner, self._effects)
         self._rewind()
         self._search_all = True
         window, time = self._submitter.window, asyncio.get_running_loop().time
@@ -122,6 +128,7 @@ class Relay:
             found, more, advanced = await self.step()
             if self._cancellations.unswept and time() >= self._sweep_at:
                 await self.sweep()
+            await self.exchange.tend(self._table)
             self.progress.reads += 1
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
@@ -157,17 +164,22 @@ class Relay:
             first = await self._table.first_ids(lanes, [*(row.id for row in rows), *dict(self._undeleted)])
             fresh = [row for row in fresh if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
         batch = [(row, self._decode(row)) for row in fresh]
-        while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:  # noqa: ASYNC110 - a retry
+        if offered := [row.id for row, each in batch if isinstance(each, Submission)]:
+            await self.exchange.offer(self._table, [*offered, *dict(self._undeleted)])
+        while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
+            await self.exchange.tend(self._table)
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)
         self.progress.errors += len(outcome.refused)
         self._undeleted.update(row[:2] for row in outcome.committed)
+        done, time = [row for row in rows if row[:2] in self._undeleted], asyncio.get_running_loop().time
+        gathered_at = time() + min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s)
+        stamp = await self.exchange.issue(self._table, len(done), deferred=not more) if done else None
         if not more:
             # Wait briefly before deleting the rows. The commands can start executing meanwhile, and more rows gather
             # for the next batch, which reduces the load on the application's database.
-            await asyncio.sleep(min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s))
-        done = [row for row in rows if row[:2] in self._undeleted]
-        settled = await self._table.settle(done, outcome.refused) if done or outcome.refused else set()
+            await asyncio.sleep(gathered_at - time())
+        settled = await self.exchange.settle(self._table, done, outcome.refused, stamp)
         self._undeleted -= {row[:2] for row in done if row.id in settled}
         while len(self._undeleted) > UNDELETED_MAX:
             self._undeleted.pop()
@@ -224,7 +236,8 @@ class Relay:
 
     async def _delete(self, rows: list[Row]) -> set[str]:
         """Returns the operation ids of the rows that could not be deleted."""
-        deleted = await self._table.settle(rows, []) if rows else set()
+        stamp = await self.exchange.issue(self._table, len(rows)) if rows else None
+        deleted = await self.exchange.settle(self._table, rows, [], stamp)
         self._delivered -= deleted
         self._stranded |= any(row.lane for row in rows)  # Reads may have passed rows that were waiting for these.
         return {row.operation_id for row in rows if row.id not in deleted}
@@ -284,7 +297,7 @@ class Relay:
             await asyncio.sleep(max(SURVEY_S, 10 * (time() - started) if survey else 0))
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), self._node_loop))
+        return await run_on(self._node_loop, work, *arguments)
 
     def _failed(self, error: Exception) -> None:
         message, remedy = f"{type(error).__name__}: {error}", ""

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 from urllib.parse import unquote
 
 from ...base.errors import ConfigurationError, FencepostError
-from ...base.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
+from ...base.settings import BOOL, DURATION, PATH, PAUSE, TEXT, Document, choice, setting
 from ...base.units import SECOND
 from ...resources.common.errors import library
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
@@ -33,6 +33,9 @@ class SourceSettings(ABC):
     poll_ns: int = setting("poll", DURATION, "the longest pause between reads of the table", default=SECOND // 10)
     wait_for_cancellations: bool = setting(
         "wait_for_cancellations", BOOL, "hold scheduled commands for as long as the table cannot be read", default=False
+    )
+    keep_ns: int = setting(
+        "keep_rows", PAUSE, "how long taken rows stay in fencepost_kept, for a restore to read", default=0
     )
 
     @abstractmethod
@@ -56,9 +59,10 @@ class SourceSettings(ABC):
     def schema(self) -> str:
         return str(import_module(f".{self.kind}", __package__).SCHEMA)
 
-    def migration(self) -> str:
-        """The SQL that upgrades a table created by a version before 0.3.0."""
-        return str(import_module(f".{self.kind}", __package__).MIGRATION)
+    def migration(self, to: str = "0.3") -> str:
+        """The SQL that adds what version 0.3 or 0.5 has added to the tables."""
+        module = import_module(f".{self.kind}", __package__)
+        return str(module.MIGRATION if to == "0.3" else module.MEMORY_MIGRATION)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -26,18 +26,29 @@ from .table import (
     CANCELS,
     CLAIM,
     FIRST_ID,
+    KEPT_COLUMNS,
     LATEST_S,
+    MEMORY_COLUMNS,
+    MEMORY_DEFINITIONS,
     METADATA_CHARACTERS_MAX,
+    NOT_DELETED,
     OWNER_COLUMNS,
+    PRUNED_AT_ONCE,
     READ_OWNER,
+    SEIZE,
     SQLITE_ADDED,
     TEXT_BYTES_MAX,
     UNDEFINED,
+    Kept,
     Location,
+    Memory,
     Owner,
     Row,
     Skipped,
+    Stamp,
     Survey,
+    TableChanged,
+    check_serial,
     count_rows,
     decode_text,
     needs_migration,
@@ -53,6 +64,16 @@ _LOG = get_logger("fencepost.sources")
 _BUSY_TIMEOUT_MS, _CREATE_TIMEOUT_MS = 250, 5000
 _COUNT_EDIT = "BEGIN UPDATE fencepost_source SET edits = edits + 1; END;"
 
+_KEPT_TABLE = """\
+CREATE TABLE IF NOT EXISTS fencepost_kept (
+    serial INTEGER NOT NULL,
+    id INTEGER NOT NULL,
+    operation_id TEXT, resource TEXT, effect TEXT, lane TEXT, payload TEXT, error TEXT,
+    created_at TEXT, not_before TEXT, deadline TEXT, metadata TEXT,
+    PRIMARY KEY (id, serial)
+);
+CREATE INDEX IF NOT EXISTS fencepost_kept_serial ON fencepost_kept (serial);
+"""
 SCHEMA = f"""\
 CREATE TABLE IF NOT EXISTS fencepost_outbox (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -70,14 +91,18 @@ CREATE TABLE IF NOT EXISTS fencepost_outbox (
 CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (resource, lane) WHERE error IS NOT NULL;
 CREATE TABLE IF NOT EXISTS fencepost_source (
 {OWNER_COLUMNS},
-    edits integer NOT NULL DEFAULT 0
+    edits integer NOT NULL DEFAULT 0,
+{MEMORY_DEFINITIONS}
 );
 CREATE TRIGGER IF NOT EXISTS fencepost_outbox_updated AFTER UPDATE ON fencepost_outbox
     WHEN OLD.error IS NOT NULL OR NEW.error IS NULL {_COUNT_EDIT}
 CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_outbox
     WHEN OLD.error IS NOT NULL {_COUNT_EDIT}
-"""
+{_KEPT_TABLE}"""
 MIGRATION = "".join(f"ALTER TABLE fencepost_outbox ADD COLUMN {name} TEXT;\n" for name in ADDED_COLUMNS)
+MEMORY_MIGRATION = _KEPT_TABLE + "".join(
+    f"ALTER TABLE fencepost_source ADD COLUMN {name} {kind};\n" for name, kind in MEMORY_COLUMNS.items()
+)
 
 # The not-before time in Unix seconds. Formats that only rows.py can read give a past time, and are not skipped.
 _DUE = "coalesce((julianday(not_before) - 2440587.5) * 86400, CAST(not_before AS REAL))"
@@ -105,15 +130,33 @@ _READ_REFUSED = read_refused("{}")
 _FIRST_IDS = """SELECT resource || char(10) || lane, min(id) FROM fencepost_outbox
     WHERE lane IN (SELECT value FROM json_each(?)) AND id NOT IN (SELECT value FROM json_each(?)) GROUP BY 1"""
 _SURVEY = count_rows(_READY, "{due}", "(julianday(created_at) - 2440587.5) * 86400", ":now")
+_STAMP = """UPDATE fencepost_source
+    SET history = ?, history_incarnation = ?, serial = max(serial, ?), unfinished = ?, taken = taken + ?"""
+_KEEP = f"INSERT INTO fencepost_kept (serial, {KEPT_COLUMNS}) SELECT ?, {KEPT_COLUMNS} FROM fencepost_outbox"
+_SELECT_KEPT = f"{_SELECT_ADDED}, {{}} AS serial, error, coalesce(julianday(created_at) - 2440587.5, 0) * 86400"
+_KEPT = f"""{_SELECT_KEPT.format("serial")} FROM fencepost_kept WHERE +serial > :since AND (id, serial) > (:id, :serial)
+    UNION ALL {_SELECT_KEPT.format(NOT_DELETED)} FROM fencepost_outbox o
+    WHERE id IN (SELECT value FROM json_each(:offered)) AND (id, {NOT_DELETED}) > (:id, :serial)
+        AND {_READY.format(due="NULL")}
+    ORDER BY id, serial"""
+_PRUNE = f"""DELETE FROM fencepost_kept
+    WHERE rowid IN (SELECT rowid FROM fencepost_kept WHERE serial < ? LIMIT {PRUNED_AT_ONCE})"""
 
 
-def _parameters(skipped: Skipped, **more: float) -> dict[str, Any]:
+def _parameters(skipped: Skipped, **more: object) -> dict[str, Any]:
     paused, deferred = json.dumps(list(skipped.paused)), json.dumps(list(skipped.deferred))
     return {"paused": paused, "deferred": deferred, "horizon": skipped.horizon_ns / 1e9, **more}
 
 
 def _is_migrated(database: sqlite3.Connection) -> bool:
     return len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS)
+
+
+def _memory(database: sqlite3.Connection, *, can_keep: bool = False) -> Memory:
+    cursor = database.execute("SELECT * FROM fencepost_source")
+    rows, names = cursor.fetchall(), [name for name, *_ in cursor.description]
+    row = dict(zip(names, rows[0], strict=True)) if rows else None
+    return Memory.of(row, has_columns=MEMORY_COLUMNS.keys() <= set(names), can_keep=can_keep)
 
 
 class _Connection(SqliteConnection):
@@ -134,6 +177,7 @@ class SqliteTable:
         self._connection = self._connect(busy_timeout_ms=_BUSY_TIMEOUT_MS)
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
         self.poll_s = poll_s
+        self.stamp: Stamp | None = None
         self._fingerprint: Any = None
         self._select, self._due = _SELECT, "NULL"
         self._after = 0
@@ -159,6 +203,9 @@ class SqliteTable:
             if migrate := needs_migration(self._name, database.execute(SQLITE_ADDED).fetchall()):
                 for statement in MIGRATION.splitlines():
                     database.execute(statement)
+            if _memory(database).stamp is None:
+                for statement in MEMORY_MIGRATION.split(";\n"):
+                    database.execute(statement)
             return migrate
 
         if schema:
@@ -173,16 +220,32 @@ class SqliteTable:
     async def clear(self, table: str) -> None:
         await self._transact(lambda each: each.execute(f"DELETE FROM {table}").close(), write=True)
 
-    async def claim(self, owner: Owner, effects: Collection[str]) -> None:
-        def work(database: sqlite3.Connection) -> None:
-            if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():
-                raise not_initialised(self._name, f"{self._path} has no outbox table")
-            database.execute(CLAIM, dict(zip("123", owner, strict=True)))
+    def _memory(self, database: sqlite3.Connection) -> Memory:
+        if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():
+            raise not_initialised(self._name, f"{self._path} has no outbox table")
+        has_table = bool(database.execute("PRAGMA table_info(fencepost_kept)").fetchall())
+        return _memory(database, can_keep=has_table and _is_migrated(database))
+
+    async def memory(self) -> Memory:
+        return await self._transact(self._memory, write=False)
+
+    def _check(self, database: sqlite3.Connection) -> None:
+        owner, stamp, *_ = _memory(database)
+        self._owner.check(owner)
+        check_serial(self.stamp, stamp.serial if stamp else None)
+
+    async def claim(self, owner: Owner, effects: Collection[str], compared: Memory | None = None) -> None:
+        def work(database: sqlite3.Connection) -> Stamp | None:
+            memory = self._memory(database)
+            if compared not in (None, memory):
+                raise TableChanged
+            database.execute(SEIZE if compared and compared.owner else CLAIM, dict(zip("123", owner, strict=True)))
             owner.check(database.execute(READ_OWNER).fetchone())
             database.execute(_RETRY_UNDEFINED, (json.dumps(list(effects)),))
+            return memory.stamp
 
         self._owner = owner
-        await self._transact(work, write=True)
+        self.stamp = await self._transact(work, write=True)
         if not self._version_checked and has_wal_reset_bug(sqlite3.sqlite_version_info):
             _LOG.warning(
                 "sqlite_wal_reset_bug",
@@ -195,7 +258,7 @@ class SqliteTable:
 
     async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         def work(database: sqlite3.Connection) -> tuple[list[Row], bool]:
-            self._owner.check(database.execute(READ_OWNER).fetchone())
+            self._check(database)
             if (fingerprint := database.execute(_FINGERPRINT).fetchone()) != self._fingerprint:
                 self._fingerprint, self._after = fingerprint, FIRST_ID
                 self._select, self._due = (_SELECT_ADDED, _DUE) if _is_migrated(database) else (_SELECT, "NULL")
@@ -208,10 +271,14 @@ class SqliteTable:
         return await self._transact(work, write=False)
 
     def _batch(self, cursor: sqlite3.Cursor) -> tuple[list[Row], bool]:
+        found, more = self._fetch(cursor)
+        return [Row(each[0], hash(each), *each[1:]) for each in found], more
+
+    def _fetch(self, cursor: sqlite3.Cursor) -> tuple[list[Any], bool]:
         rows, size = [], 0
         with closing(cursor):
             for found in cursor:
-                rows.append(Row(found[0], hash(found), *found[1:]))
+                rows.append(found)
                 size += len(found[5] or "")
                 if size >= BATCH_BYTES or len(rows) == self.batch_rows:
                     return rows, True
@@ -232,25 +299,57 @@ class SqliteTable:
     def rewind(self) -> None:
         self._fingerprint = None
 
-    async def settle(self, done: Sequence[Row], refused: Sequence[tuple[Row, str]]) -> set[int]:
-        def work(database: sqlite3.Connection) -> set[int]:
+    async def settle(
+        self, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None = None, *, keep: bool = False
+    ) -> set[int]:
+        def work(database: sqlite3.Connection) -> tuple[set[int], Stamp | None]:
             self._owner.check(database.execute(READ_OWNER).fetchone())
             versions = {row.id: row.version for row in (*done, *(row for row, _ in refused))}
             listed = "WHERE id IN (SELECT value FROM json_each(?))"
             now = database.execute(f"{self._select} FROM fencepost_outbox {listed}", (json.dumps(list(versions)),))
             unchanged = {found[0] for found in now if hash(found) == versions[found[0]]}
             deleted = [row.id for row in done if row.id in unchanged]
+            if stamp:
+                self._check(database)
+                database.execute(_STAMP, (*stamp[:4], len(deleted)))
+                if keep:
+                    database.execute(f"{_KEEP} {listed}", (stamp.serial, json.dumps(deleted)))
             database.execute(f"DELETE FROM fencepost_outbox {listed}", (json.dumps(deleted),))
             marks = [(error, row.id) for row, error in refused if row.id in unchanged]
             database.executemany("UPDATE fencepost_outbox SET error = ? WHERE id = ?", marks)
-            return unchanged
+            return unchanged, _memory(database).stamp if stamp else self.stamp
 
+        settled, self.stamp = await self._unless_busy(work) or (set(), self.stamp)
+        return settled
+
+    async def _unless_busy(self, work: Callable[[sqlite3.Connection], T]) -> T | None:
+        """Returns None, with nothing changed, if another writer holds the database lock."""
         try:
             return await self._transact(work, write=True)
         except ResourceUnavailable as error:
             if primary_code(error.__cause__ or error) != sqlite3.SQLITE_BUSY:
                 raise
-            return set()  # Another writer holds the database lock, so no row was changed.
+            return None
+
+    async def offer(self, row_ids: Collection[int]) -> None:
+        def work(database: sqlite3.Connection) -> int:
+            self._check(database)
+            return database.execute("UPDATE fencepost_source SET offered = ?", (json.dumps(list(row_ids)),)).rowcount
+
+        # The application's transactions are no outage, unless they hold the lock for long.
+        for _ in range(_CREATE_TIMEOUT_MS // _BUSY_TIMEOUT_MS):
+            if await self._unless_busy(work):
+                return
+        await self._transact(work, write=True)
+
+    async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
+        row_id, serial = (after.row.id, after.serial) if after else (FIRST_ID, 0)
+        parameters = _parameters(Skipped(), since=since, offered=json.dumps(list(offered)), id=row_id, serial=serial)
+        found, _ = await self._transact(lambda each: self._fetch(each.execute(_KEPT, parameters)), write=False)
+        return [Kept(Row(each[0], 0, *each[1:-3]), *each[-3:]) for each in found]
+
+    async def prune(self, before: int) -> bool:
+        return await self._unless_busy(lambda each: each.execute(_PRUNE, (before,)).rowcount) == PRUNED_AT_ONCE
 
     async def wait(self, empty_reads: int) -> None:
         with suppress(TimeoutError):

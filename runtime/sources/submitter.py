@@ -34,7 +34,15 @@ class Outcome(NamedTuple):
 
 
 class BatchSubmitter:
-    def __init__(self, service: ClientService, now_ns: Callable[[], int], leading: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        service: ClientService,
+        now_ns: Callable[[], int],
+        leading: Callable[[], bool],
+        no_repeat: Callable[[str], FencepostError | None] = lambda _: None,
+    ) -> None:
+        """``no_repeat`` gives the error for an operation id whose row must not be deleted as a repeat."""
+        self._no_repeat = no_repeat
         self.window = Window(service.admission)
         self.now_ns = now_ns
         self._service = service
@@ -64,7 +72,7 @@ class BatchSubmitter:
             # Check for refusals before submitting. If the log refused a command instead, the later commands of its lane
             # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None
-            if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
+            if isinstance(submission, Submission) and not (error := self._refusal(submission.command)):
                 # A known command needs no room, and its row must not stay until the cluster has forgotten the id.
                 if not admits(submission.command) and not self._service.knows(row.operation_id):
                     blocked.add((row.resource, row.lane))
@@ -105,7 +113,10 @@ class BatchSubmitter:
             await asyncio.sleep(_WAIT_S)
 
     async def would_accept(self, command: Command) -> bool:
-        return self._service.refusal(command) is None
+        return self._refusal(command) is None
+
+    def _refusal(self, command: Command) -> FencepostError | None:
+        return self._no_repeat(command.operation_id) or self._service.refusal(command)
 
     async def knows(self, operation_id: str) -> bool:
         return self._service.knows(operation_id)

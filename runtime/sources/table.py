@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Sequence
-from typing import Any, NamedTuple, Protocol
+import asyncio
+import json
+from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ...base.backoff import backoff
 from ...base.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
 from ...base.metadata import BYTES_MAX
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
+
+T = TypeVar("T")
 
 BATCH_ROWS = 1000
 BATCH_BYTES = 4 << 20
@@ -47,10 +51,23 @@ OWNER_COLUMNS = """\
     cluster text NOT NULL,
     incarnation bigint NOT NULL,
     term bigint NOT NULL"""
+MEMORY_COLUMNS = {
+    "history": "text NOT NULL DEFAULT ''",
+    **dict.fromkeys(("history_incarnation", "serial", "unfinished", "taken"), "bigint NOT NULL DEFAULT 0"),
+    "offered": "text NOT NULL DEFAULT '[]'",
+}
+"""The columns of ``fencepost_source`` that were added in 0.5.0: a :class:`Stamp`, and ``Memory.offered``."""
+MEMORY_DEFINITIONS = ",\n".join(f"    {name} {kind}" for name, kind in MEMORY_COLUMNS.items())
+STAMP_COLUMNS = ", ".join(list(MEMORY_COLUMNS)[:5])
+KEPT_COLUMNS = "id, operation_id, resource, effect, lane, payload, error, created_at, not_before, deadline, metadata"
+NOT_DELETED = 2**63 - 1
+"""Stands for the serial of a row that may have been taken, and is still in the outbox table."""
+PRUNED_AT_ONCE = 2 * BATCH_ROWS
 READ_OWNER = "SELECT cluster, incarnation, term FROM fencepost_source"
 CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VALUES (1, $1, $2, $3)
     ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
     WHERE s.cluster = $1 AND (s.incarnation, s.term) < ($2, $3)"""
+SEIZE = "UPDATE fencepost_source SET cluster = $1, incarnation = $2, term = $3"
 REFUSED_COLUMNS = {"operation_id": 256, "resource": 128, "lane": 512, "error": 1000}
 """The columns that are shown for a refused row in addition to its id, each with its maximum length."""
 
@@ -63,17 +80,53 @@ class Owner(NamedTuple):
     term: int
 
     def check(self, stored: Sequence[Any] | None) -> None:
-        release = "if that cluster is gone for good:  DELETE FROM fencepost_source"
         if stored is None:
             raise StaleLeader("the claim on the table was deleted")
         if stored[0] != self.cluster:
-            raise WrongCluster(f"the table belongs to cluster {stored[0]!r}", next_step=release)
+            raise WrongCluster(f"the table belongs to cluster {stored[0]!r}")
         if tuple(stored) != self:
-            raise StaleLeader(
-                f"the table is claimed with token {stored[1]}.{stored[2]}",
-                next_step="nothing, if another node leads now; if the cluster was created anew with the same id:  "
-                "DELETE FROM fencepost_source",
-            )
+            raise StaleLeader(f"the table is claimed with token {stored[1]}.{stored[2]}")
+
+
+class Stamp(NamedTuple):
+    """What a source records of the log that it serves (see ``memory.comparison``)."""
+
+    history: str = ""
+    incarnation: int = 0
+    serial: int = 0
+    unfinished: int = 0
+    taken: int = 0
+    """How many rows have been deleted with stamps. The table counts them itself."""
+
+
+class Memory(NamedTuple):
+    """The source's side of a comparison."""
+
+    owner: Owner | None = None
+    stamp: Stamp | None = None
+    """None if the table lacks the columns."""
+    can_keep: bool = False
+    offered: Collection[int] = ()
+    """With ``keep_rows``, the ids of the rows that may have been taken and not deleted."""
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any] | None, *, has_columns: bool, can_keep: bool) -> Memory:
+        """``row`` is that of ``fencepost_source``."""
+        owner = Owner(*(row[name] for name in Owner._fields)) if row else None
+        if not row or not has_columns:
+            return cls(owner, Stamp() if has_columns else None, has_columns and can_keep)
+        *stamp, offered = (row[name] for name in MEMORY_COLUMNS)
+        return cls(owner, Stamp(*stamp), can_keep, json.loads(offered))
+
+
+class TableChanged(Exception):
+    """The source has to be compared with the log again."""
+
+
+def check_serial(known: Stamp | None, stored: int | None) -> None:
+    """Raises :class:`TableChanged` if the database was migrated or restored since it had the stamp ``known``."""
+    if (known is None) != (stored is None) or (known and (stored or 0) < known.serial):
+        raise TableChanged
 
 
 class Row(NamedTuple):
@@ -95,6 +148,16 @@ class Row(NamedTuple):
         return (self.resource, self.effect) == CANCELLATION
 
 
+class Kept(NamedTuple):
+    """A row that an earlier incarnation has taken, or may have."""
+
+    row: Row
+    serial: int
+    """The serial of the stamp with which it was deleted, or ``NOT_DELETED``."""
+    error: str | None
+    created_s: float
+
+
 class Location(NamedTuple):
     table: str
     """The table's name, with its schema if it has one."""
@@ -102,6 +165,8 @@ class Location(NamedTuple):
     """The first schema of the search path, if the table was found in a later one."""
     migrated: bool = False
     """Whether the table existed, and has now been given the added columns."""
+    complete: bool = True
+    """False if the tables lack what 0.5.0 has added, and this role may not add it."""
 
 
 class Skipped(NamedTuple):
@@ -192,6 +257,8 @@ class Table(Protocol):
     """
 
     poll_s: float
+    stamp: Stamp | None
+    """The stored stamp, as of the latest :meth:`claim` or :meth:`settle`."""
 
     async def create(self, schema: str = "") -> Location:
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
@@ -202,8 +269,14 @@ class Table(Protocol):
     async def clear(self, table: str) -> None:
         """Delete all rows of ``fencepost_outbox`` or ``fencepost_source``, in a test's database."""
 
-    async def claim(self, owner: Owner, effects: Collection[str]) -> None:
-        """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown."""
+    async def memory(self) -> Memory:
+        """Works without calling :meth:`claim` first."""
+
+    async def claim(self, owner: Owner, effects: Collection[str], compared: Memory | None = None) -> None:
+        """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown.
+
+        The claim in ``compared`` is replaced even if it is higher. Raises :class:`TableChanged` if that is outdated.
+        """
 
     async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         """The next ready rows in id order, and whether there may be more.
@@ -224,8 +297,22 @@ class Table(Protocol):
     def rewind(self) -> None:
         """Make the next read start at the first row."""
 
-    async def settle(self, done: Sequence[Row], refused: Sequence[tuple[Row, str]]) -> set[int]:
-        """Delete rows and store errors, skipping rows that are locked or have changed. Returns the affected ids."""
+    async def settle(
+        self, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None = None, *, keep: bool = False
+    ) -> set[int]:
+        """Delete rows and store errors, skipping rows that are locked or have changed. Returns the affected ids.
+
+        The transaction that deletes also stores ``stamp``, and with ``keep`` copies the rows to ``fencepost_kept``.
+        """
+
+    async def offer(self, row_ids: Collection[int]) -> None:
+        """Store ``Memory.offered``."""
+
+    async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
+        """The next batch, in id order, of the rows kept after the stamp ``since`` and the ready ``offered`` ones."""
+
+    async def prune(self, before: int) -> bool:
+        """Delete some of the rows that were kept with lower serials. Returns whether there may be more."""
 
     async def wait(self, empty_reads: int) -> None:
         """Pause until it is worth reading again, after this many consecutive empty reads."""
@@ -252,6 +339,11 @@ class Table(Protocol):
         """
 
     async def close(self) -> None: ...
+
+
+async def run_on(loop: asyncio.AbstractEventLoop, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+    """Let the relay's thread wait for work on the node's loop."""
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), loop))
 
 
 def poll_delay_s(empty_reads: int, poll_s: float) -> float:

@@ -34,13 +34,20 @@ from ...app import PATH, Session, subcommand
 @click.option("--sql", is_flag=True, help="Print the SQL for a migration instead of connecting.")
 @click.option("--upgrade", is_flag=True, help="With --sql: print the SQL for a table created before 0.3.0.")
 @click.option(
+    "--upgrade-from",
+    type=click.Choice(["0.2", "0.3", "0.4"]),
+    help="With --sql: print the SQL that brings the tables of this version up to date.",
+)
+@click.option(
     "--schema",
     "in_schema",
     default="",
     metavar="SCHEMA",
     help="Create it in this PostgreSQL schema, even if a later schema of the search_path has one.",
 )
-async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool, in_schema: str) -> None:
+async def init(
+    session: Session, name: str, path: Path, sql: bool, upgrade: bool, upgrade_from: str | None, in_schema: str
+) -> None:
     if sql and in_schema:
         raise click.UsageError("--sql takes no --schema: a migration uses the first schema of its own search_path")
     sources = load(path, or_shared=True).sources
@@ -51,6 +58,8 @@ async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool
         )
     source = sources[name].resolved(os.environ)
     schema = source.migration() if upgrade and sql else source.schema()
+    if upgrade_from and sql:
+        schema = (source.migration() if upgrade_from == "0.2" else "") + source.migration("0.5")
     result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
     if not sql:
         location = await create_table(source, in_schema)
@@ -58,6 +67,10 @@ async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool
         lines = [f"source {name}: the table {location.table} is ready"]
         if location.migrated:
             lines.append("Added the columns not_before, deadline and metadata. Nodes before 0.3.0 ignore them.")
+        if not location.complete:
+            lines.append(
+                "This role may not migrate the tables. Let their owner execute the output of --sql --upgrade-from 0.4"
+            )
         if first := location.skipped_schema:
             lines.append(f"It existed already. For a separate table in {first}, add --schema {shlex.quote(first)}")
     session.render.show_text("SourceInit", result, lines)

@@ -11,6 +11,7 @@ from ....base.errors import StorageCorrupt, UnknownEntry
 from ...core.entry import Entry
 from ...core.level import FIRST_VERSIONS, check_supported
 from ...reports import Pause
+from .counterparts import Counterpart, SetCounterpart
 
 TOKENS_MAX = 10_000
 INSTANCES_LEVEL = 5
@@ -57,7 +58,7 @@ class SetPause(msgspec.Struct, frozen=True, tag="pause"):
     note: str
 
 
-ClusterChange = RaiseLevel | Instances | CreateToken | RevokeToken | RevokeCertificate | SetPause
+ClusterChange = RaiseLevel | Instances | CreateToken | RevokeToken | RevokeCertificate | SetPause | SetCounterpart
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -84,6 +85,7 @@ class ClusterState(_Level):
     """The pauses, by resource. Unset until the first pause, so that the encoding at lower feature levels is
     unchanged."""
     instances: Instances | msgspec.UnsetType = msgspec.UNSET
+    counterparts: dict[str, Counterpart] | msgspec.UnsetType = msgspec.UNSET
 
 
 encode_change = msgspec.json.Encoder().encode
@@ -113,7 +115,7 @@ class ClusterMachine:
     def __init__(self) -> None:
         self.state = ClusterState()
         self.changes = 0
-        """A local counter, not replicated, that rises whenever the state may have changed."""
+        """A local counter, not replicated, that rises whenever more than the counterparts may have changed."""
         self._digest = (-1, b"")
 
     @property
@@ -123,6 +125,10 @@ class ClusterMachine:
     @property
     def pauses(self) -> dict[str, Pause]:
         return self.state.pauses or {}
+
+    @property
+    def counterparts(self) -> dict[str, Counterpart]:
+        return self.state.counterparts or {}
 
     def instances(self, incarnation: int) -> dict[str, str]:
         """The instance ids that this incarnation has recorded, by node id."""
@@ -140,6 +146,10 @@ class ClusterMachine:
         """
         change = decode_change(entry)
         state = self.state
+        if isinstance(change, SetCounterpart):
+            if change.term == entry.term:
+                state.counterparts, self._digest = self.counterparts | {change.key: change.record}, (-1, b"")
+            return change.term == entry.term
         self.changes += 1
         match change:
             case RaiseLevel(level, needs, instances) if level > state.level:

@@ -196,7 +196,7 @@ async def test_the_database_of_a_real_cluster_is_left_alone(app, table):
     await use_runner(app)
     app.pay(5)
     claim = {
-        "fencepost_source": "INSERT INTO fencepost_source VALUES (1, 'test', 1, 2, 0)",
+        "fencepost_source": "INSERT INTO fencepost_source(id, cluster, incarnation, term) VALUES (1, 'test', 1, 2)",
         "fencepost_fence": "UPDATE fencepost_fence SET cluster = 'test'",
     }
     app.write(lambda db: db.execute(claim[table]))

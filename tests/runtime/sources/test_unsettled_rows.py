@@ -29,6 +29,17 @@ class Log:
         return Outcome(committed, [(row, "refused") for row, _ in batch if row not in committed])
 
 
+class NoStamps:
+    async def offer(self, table, row_ids):
+        pass
+
+    async def issue(self, table, rows, deferred):
+        return None
+
+    async def settle(self, table, done, refused, stamp):
+        return await table.settle(done, refused)
+
+
 @pytest.fixture
 async def table(shop):
     async with shop.table() as table:
@@ -38,7 +49,7 @@ async def table(shop):
 
 def relay_of(table, log):
     no_cancellations = SimpleNamespace(notes={}, awaited_since=None)
-    return Relay("shop", lambda: table, OWNER, EFFECTS, log, no_cancellations, asyncio.get_running_loop())
+    return Relay("shop", lambda: table, OWNER, EFFECTS, log, no_cancellations, NoStamps(), asyncio.get_running_loop())
 
 
 async def settle_nothing(done, refused):

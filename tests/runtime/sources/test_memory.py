@@ -1,0 +1,412 @@
+"""The log and the database notice when the other has gone back in time, and stay quiet otherwise."""
+
+import asyncio
+import shutil
+from contextlib import suppress
+
+import pytest
+
+from fencepost import Command, Wait
+from fencepost.base.errors import NotFound, ResourceUnavailable
+from fencepost.runtime.sources.memory import exchange, guard
+from fencepost.runtime.sources.memory.exchange import Exchange
+from fencepost.runtime.sources.memory.kept import KeptRows
+from fencepost.runtime.sources.sqlite import SqliteTable
+from fencepost.runtime.sources.table import MEMORY_COLUMNS
+
+from ...cli.running import run
+from ...waiting import eventually_async
+from .support import BOOKS, only_postgres, only_sqlite
+
+pytestmark = pytest.mark.slow
+
+LATER = "2099-01-01 00:00:00+00:00"
+KEEP = 'keep_rows = "7d"\n'
+
+
+async def cli(shop, *words):
+    return await asyncio.to_thread(run, *map(str, words), "--endpoints", shop.endpoint)
+
+
+async def take(shop, name, payload=0, **columns):
+    shop.insert(payload, operation_id=name, **{"lane": "", **columns})
+    await eventually_async(lambda: not shop.errors(), what=f"the deletion of {name}")
+
+
+async def cancel(shop, name):
+    await take(shop, name, resource="", effect="cancel")
+
+
+async def reaches(shop, name, state):
+    async def look():
+        with suppress(NotFound):
+            return str((await shop.client.get(name)).state) == state
+
+    await eventually_async(look, what=f"{name} {state}")
+
+
+async def disagreements(shop):
+    return [each for each in (await shop.client.status()).findings if each.cause == "disagreement"]
+
+
+def halts(found):
+    return found.severity == "failing"
+
+
+async def finding(shop):
+    [found] = await eventually_async(lambda: disagreements(shop), what="a disagreement")
+    checked = await cli(shop, "check", "health")
+    assert (checked.exit_code, "cluster accept" in checked.stdout + checked.stderr) == (8, True)
+    return found
+
+
+async def agrees(shop):
+    await shop.status(state="active")
+    return not await disagreements(shop)
+
+
+async def accept(shop, *name):
+    assert (await cli(shop, "cluster", "accept", *name, "--note", "known")).stdout.startswith("accepted: ")
+
+
+def swap(shop, away, back=None):
+    (shop.folder / "n1").rename(shop.folder / away)
+    if back:
+        (shop.folder / back).rename(shop.folder / "n1")
+
+
+async def back_up(shop):
+    assert (await cli(shop, "snapshot", "save", shop.folder / "backup")).exit_code == 0
+
+
+async def restore(shop):
+    shutil.rmtree(shop.folder / "n1")
+    words = "snapshot", "restore", str(shop.folder / "backup"), str(shop.folder / "n1"), "--node", "n1"
+    assert (await asyncio.to_thread(run, *words)).exit_code == 0
+
+
+def put_back(shop, table):
+    for statement in ("BEGIN", "DELETE FROM fencepost_source", f"INSERT INTO fencepost_source SELECT * FROM {table}"):
+        shop.execute(statement)
+    shop.execute("COMMIT")
+
+
+def as_in_0_4(shop):
+    shop.execute("DROP TABLE fencepost_kept")
+    for name in MEMORY_COLUMNS:
+        shop.execute(f"ALTER TABLE fencepost_source DROP COLUMN {name}")
+
+
+async def test_empty_log_halts_until_the_right_one_is_back_or_the_loss_is_accepted(shop):
+    async with shop.node():
+        for name in "abc":
+            await take(shop, name, not_before=LATER)
+    swap(shop, "right")
+    shop.insert(1)
+    for _ in range(2):
+        async with shop.node():
+            found = await finding(shop)
+            assert halts(found)
+            assert "another log, which had 3 unfinished commands" in found.message
+            assert found.remedy.startswith("start the nodes on their latest data directories")
+    assert (shop.errors(), shop.charged) == ([None], [])
+    swap(shop, "empty", "right")
+    async with shop.node():
+        await eventually_async(lambda: shop.charged == [1] and not shop.errors())
+        assert await agrees(shop)
+    swap(shop, "right", "empty")
+    shop.execute("UPDATE fencepost_source SET term = 50")
+    async with shop.node():
+        await shop.status(state="unavailable")
+        assert (await cli(shop, "cluster", "accept", "shpo")).exit_code == 7
+        await accept(shop, "shop")
+        await take(shop, "d")
+        await reaches(shop, "d", "succeeded")
+        assert await agrees(shop)
+        assert "known" in (await cli(shop, "log", "tail")).stdout
+
+
+async def test_empty_log_goes_on_if_nothing_was_unfinished_and_the_finding_lasts(shop):
+    async with shop.node():
+        shop.then = lambda _: eventually_async(lambda: not shop.errors())  # The deletion records it as unfinished.
+        await take(shop, "a")
+    swap(shop, "right")
+    for name in "bc":
+        async with shop.node():
+            await take(shop, name)
+            await reaches(shop, name, "succeeded")
+            assert not halts(await finding(shop))
+
+
+async def test_older_copy_dispatches_nothing_even_if_the_source_then_fails(shop):
+    async with shop.node():
+        await eventually_async(lambda: agrees(shop))
+        await shop.client.pause("cards")
+        await take(shop, "disputed")
+    shutil.copytree(shop.folder / "n1", shop.folder / "copy")
+    async with shop.node():
+        await cancel(shop, "disputed")
+    swap(shop, "right", "copy")
+    async with shop.node():
+        found = await finding(shop)
+        assert "lacks 1 of its rows or cancellations, and could repeat 1 commands" in found.message
+        await shop.client.resume("cards")
+    shop.execute("ALTER TABLE fencepost_source RENAME TO hidden")
+    async with shop.node():
+        await shop.status(state="unavailable")
+        assert halts(await finding(shop))
+        assert (await shop.client.status()).resources["cards"].activation == "fencing"
+    assert shop.charged == []
+
+
+@only_sqlite
+async def test_first_leader_waits_for_the_comparison_but_not_for_a_silent_source(shop, monkeypatch):
+    async def silence(self):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(SqliteTable, "memory", silence)
+    monkeypatch.setattr(guard, "FIRST_ANSWER_S", 1000)
+    async with shop.node():
+        for name in "abcde":
+            await shop.client.submit(Command(name, "cards", "charge", "", b"1"), wait=Wait.COMMITTED)
+        assert (await shop.client.status()).resources["cards"].activation == "recovering"
+        monkeypatch.setattr(guard, "FIRST_ANSWER_S", 0)
+        await reaches(shop, "e", "succeeded")
+
+
+async def test_older_database_keeps_rows_with_known_ids_also_under_a_running_node(shop):
+    async with shop.node():
+        await take(shop, "order-1", 1)
+        shop.execute("CREATE TABLE monday AS SELECT * FROM fencepost_source")
+        await take(shop, "order-2", 2)
+        put_back(shop, "monday")
+        shop.insert(2, operation_id="order-2", lane="")
+        shop.insert(3, operation_id="order-3", lane="")
+        await eventually_async(lambda: shop.errors() == ["OPERATION_ID_REUSED"] and 3 in shop.charged)
+    async with shop.node():
+        await shop.status(state="active")
+        assert "has forgotten 1 rows" in (await finding(shop)).message
+        shop.execute("UPDATE fencepost_outbox SET operation_id = 'order-2b', error = NULL")
+        await accept(shop)
+        await take(shop, "order-1", 1)
+        assert await agrees(shop)
+        await eventually_async(lambda: shop.charged == [1, 2, 3, 2])
+
+
+@only_sqlite
+async def test_return_of_the_right_database_ends_the_finding(shop):
+    async with shop.node():
+        await take(shop, "a")
+    shop.execute("CREATE TABLE latest AS SELECT * FROM fencepost_source")
+    shop.execute("DELETE FROM fencepost_source")
+    async with shop.node():
+        await finding(shop)
+        put_back(shop, "latest")
+        await eventually_async(lambda: agrees(shop))
+
+
+async def test_restored_log_goes_on_and_counts_what_it_lacks(shop):
+    async with shop.node():
+        await take(shop, "a", not_before=LATER)
+        await back_up(shop)
+        await take(shop, "b")
+        await cancel(shop, "a")
+    await restore(shop)
+    for name in "cd":
+        async with shop.node():
+            await take(shop, name)
+            await reaches(shop, name, "succeeded")
+            assert "lacks 2 rows or cancellations" in (await finding(shop)).message
+
+
+@only_sqlite
+async def test_restore_that_lacks_nothing_is_quiet(shop):
+    async with shop.node():
+        await take(shop, "a", not_before=LATER)
+        await back_up(shop)
+        await shop.client.submit(Command("direct", "cards", "charge", "", b"1"))
+    await restore(shop)
+    async with shop.node():
+        assert await agrees(shop)
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatch, interrupted):
+    sent, commit, failures = [], KeptRows._commit, [1] * interrupted
+    mail = {"resource": "mail", "effect": "send", "lane": ""}
+
+    def define(outbox):
+        outbox.handlers("mail", guarantee="naked", allow_duplicates=True)
+        outbox.effect("send", resource="mail")(lambda context, payload: sent.append(context.operation_id))
+
+    async def fail_before_the_mark(self, *entries):
+        await commit(self, *entries)
+        if failures and failures.pop():
+            raise ResourceUnavailable("interrupted")
+
+    async def delete_nothing(*_):
+        return set()
+
+    monkeypatch.setattr(SqliteTable, "batch_rows", 2)
+    monkeypatch.setattr(KeptRows, "_commit", fail_before_the_mark)
+    async with shop.node(KEEP, define=define):
+        await take(shop, "disputed", not_before=LATER)
+        await back_up(shop)
+        await take(shop, "sent", **mail)
+        await cancel(shop, "disputed")
+        await cancel(shop, "renewal")  # It precedes the command, and so does not concern it.
+        await take(shop, "renewal", not_before=LATER, metadata='{"user": "ada"}')
+        await take(shop, "key-expired", 9, created_at="2020-01-01 00:00:00")
+        for number in (1, 2, 3):
+            await take(shop, f"step-{number}", number, lane="a")
+        await reaches(shop, "step-3", "succeeded")
+        settle = Exchange.settle
+        monkeypatch.setattr(Exchange, "settle", delete_nothing)
+        shop.insert(0, operation_id="undeleted", **mail)
+        await reaches(shop, "undeleted", "succeeded")
+    monkeypatch.setattr(Exchange, "settle", settle)
+    shop.insert(0, operation_id="new", **mail)
+    shop.charged.clear()
+    await restore(shop)
+    async with shop.node(KEEP, define=define):
+        states = {"new": "succeeded", "step-3": "succeeded", "disputed": "cancelled", "renewal": "committed"}
+        for name, state in (states | dict.fromkeys(("sent", "undeleted", "key-expired"), "in-doubt")).items():
+            await reaches(shop, name, state)
+        assert (await shop.client.get("renewal")).metadata == {"user": "ada"}
+        assert await agrees(shop)
+    assert (sent, shop.charged) == (["sent", "undeleted", "new"], [1, 2, 3])
+
+
+async def test_restore_waits_for_kept_rows_and_counts_those_that_were_pruned(shop, monkeypatch):
+    monkeypatch.setattr(exchange, "PRUNE_S", 0)
+    monkeypatch.setattr(guard, "FIRST_ANSWER_S", 0)
+    async with shop.node('keep_rows = "1ms"\n'):
+        await shop.status(state="active")
+        await back_up(shop)
+        await take(shop, "pruned")
+        await eventually_async(lambda: not shop.execute("SELECT 1 FROM fencepost_kept").fetchall())
+    async with shop.node(KEEP):
+        shop.fill(1200, lane="")
+        await eventually_async(lambda: not shop.errors())
+    await restore(shop)
+    shop.charged.clear()
+    shop.execute("ALTER TABLE fencepost_source RENAME TO hidden")
+    async with shop.node(KEEP):
+        await shop.status(state="unavailable")
+        assert "has yet to read" in (await shop.client.status()).resources["cards"].last_error
+        shop.execute("ALTER TABLE hidden RENAME TO fencepost_source")
+        await eventually_async(lambda: sorted(shop.charged) == list(range(1, 1201)))
+        assert "lacks 1 rows" in (await finding(shop)).message
+
+
+@only_sqlite
+@pytest.mark.parametrize("step", ["issue", "settle", "_confirm"])
+async def test_stop_before_any_step_of_the_exchange_raises_no_alarm(shop, monkeypatch, step):
+    reached = []
+
+    def stop(*_, **__):
+        reached.append(step)
+        return asyncio.get_running_loop().create_future()
+
+    for name in "ab":
+        with monkeypatch.context() as patch:
+            patch.setattr(Exchange, step, stop)
+            shop.insert(0, operation_id=name)
+            reached.clear()
+            async with shop.node():
+                await eventually_async(lambda: reached)
+        async with shop.node():
+            await take(shop, name * 2)
+            assert await agrees(shop)
+
+
+async def test_old_tables_work_and_their_migration_is_named_and_noticed(shop):
+    as_in_0_4(shop)
+    async with shop.node():
+        await take(shop, "a")
+        assert "fencepost source init shop" in (await cli(shop, "status")).stdout
+        assert (await cli(shop, "check", "health", "--strict")).exit_code == 0
+    async with shop.node(KEEP):
+        await take(shop, "b")
+        assert (await cli(shop, "check", "health")).exit_code == 8
+        words = "source", "init", "shop", "--config", str(shop.folder / "n1.toml")
+        assert (await asyncio.to_thread(run, *words)).exit_code == 0
+        await take(shop, "c")
+        assert shop.execute("SELECT operation_id FROM fencepost_kept").fetchall() == [("c",)]
+        assert "source init" not in (await cli(shop, "status")).stdout
+        assert await agrees(shop)
+
+
+async def test_printed_migration_completes_old_tables(shop):
+    as_in_0_4(shop)
+    (shop.folder / "shared.toml").write_text(f"[sources.shop]\n{shop.keys}")
+    words = "source", "init", "shop", "--config", str(shop.folder / "shared.toml"), "--sql", "--upgrade-from", "0.4"
+    (shop.execute if shop.url else shop.connection.executescript)((await asyncio.to_thread(run, *words)).stdout)
+    async with shop.table() as table:
+        assert (await table.memory()).can_keep
+
+
+@only_postgres
+async def test_role_without_rights_starts_on_old_tables_and_is_told_the_grant(shop):
+    as_in_0_4(shop)
+    shop.execute("CREATE ROLE relay LOGIN; GRANT ALL ON fencepost_outbox, fencepost_source TO relay")
+    shop.execute("GRANT USAGE ON SCHEMA public TO relay")
+    shop.stack.callback(shop.execute, "DROP OWNED BY relay; DROP ROLE relay")
+    async with shop.table() as owners:
+        shop.url = shop.url.replace("owner@", "relay@")
+        async with shop.table() as table:
+            assert not (await table.create()).complete
+        assert (await owners.create()).complete
+    async with shop.node(KEEP):
+        await take(shop, "a")
+        assert "GRANT SELECT, INSERT, DELETE" in (await cli(shop, "status")).stdout
+
+
+@only_sqlite
+async def test_renamed_source_is_recognised_and_a_removed_one_is_missed(shop):
+    async def reload(change):
+        path = shop.folder / "n1.toml"
+        path.write_text(change(path.read_text()))
+        await shop.client.reload(shop.endpoint)
+
+    async with shop.node():
+        await take(shop, "a", not_before=LATER)
+        await reload(lambda text: text.replace("[sources.shop]", "[sources.store]"))
+        await take(shop, "b")
+        assert (await cli(shop, "check", "health")).exit_code == 0
+        await reload(lambda text: text.partition("[sources.store]")[0])
+        assert (await cli(shop, "check", "health")).exit_code == 8
+        await accept(shop, "store")
+        assert (await cli(shop, "check", "health")).exit_code == 0
+
+
+@only_sqlite
+@pytest.mark.parametrize("copy", [False, True])
+async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
+    as_in_0_4(shop)
+    shop.execute("CREATE TABLE books(id)")
+    books = BOOKS.format(keys=shop.keys)
+    for name in "ab":
+        async with shop.node(books):
+            await take(shop, name, resource="books")
+            await reaches(shop, name, "succeeded")
+            await take(shop, "later", not_before=LATER)
+        if name == "a":
+            shutil.copytree(shop.folder / "n1", shop.folder / "copy")
+    swap(shop, "right", "copy" if copy else None)
+    shop.execute("DELETE FROM fencepost_source")
+    async with shop.node(books) as node:
+        server = node._started.server
+
+        def elected_past_the_fence():
+            if server.effects.token is None:
+                server.loop.campaign()
+            return server.effects.status()["books"].activation == "active"
+
+        if not copy:
+            await eventually_async(elected_past_the_fence)
+        found = await finding(shop)
+        assert (found.subject, halts(found), "token is 1.2" in found.message) == ("resource", copy, True)
+        await accept(shop, "books")
+        await eventually_async(elected_past_the_fence)
+        assert await agrees(shop)
