@@ -15,14 +15,20 @@ AroundHook = Callable[[Any], AbstractContextManager[Any] | Iterator[Any]]
 """``around(context)`` returns a context manager, or is a generator that yields once. It runs on the thread of the
 handler, query or claim hook that it surrounds."""
 
+Work = Callable[[], Awaitable[Any]]
+
 _SUPPRESSED = "an around hook suppressed an exception, so the outcome is unknown"
 _this_thread = threading.local()
 
 
-async def within(
-    hooks: Sequence[AroundHook], context: Any, work: Callable[[], Awaitable[Any]], *, on_thread: bool
-) -> Any:
+def within(hooks: Sequence[AroundHook], context: Any, work: Work, *, on_thread: bool) -> Awaitable[Any]:
     """Await ``work()`` inside the hooks, and return its result. With ``on_thread``, nothing suspends."""
+    if hooks or getattr(context, "metadata", None) or _uses_django():
+        return _surrounded(hooks, context, work, on_thread)
+    return work()
+
+
+async def _surrounded(hooks: Sequence[AroundHook], context: Any, work: Work, on_thread: bool) -> Any:
     with ExitStack() as stack:
         if on_thread and _uses_django():
             _renew_django_connections()

@@ -30,7 +30,10 @@ from .handler import HandlerRecord, check_result
 LOOP_POLL_S = 0.5
 """How often a thread that waits for the event loop checks that the loop still runs."""
 
-_tasks: set[asyncio.Task[Any]] = set()
+_JSON_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
+"""The usual results, which need no closer look."""
+
+_tasks: set[object] = set()
 """asyncio keeps only weak references to tasks."""
 
 
@@ -82,7 +85,7 @@ class Call:
         self.deadline = time.monotonic() + timeout_s
         self._handler, self._payload, self._hooks, self._start_by = handler, payload, hooks, start_by
         self._mailbox, self._cleanup_s, self._on_end = mailbox, cleanup_s, on_end
-        self._answered = asyncio.Event()
+        self._waiter: asyncio.Future[CallEnd] | None = None
         self._end: CallEnd | None = None
         self._timer = mailbox.loop.call_later(timeout_s, self._time_out, timeout_s)
         self._thread: Future[CallEnd] | None = None
@@ -105,7 +108,7 @@ class Call:
 
     def start(self) -> None:
         if self.threads is None:
-            self._create_task(self._steps).add_done_callback(self._ended)
+            self._create_task(self._on_loop()).add_done_callback(self._ended)
             return
         with self._lock:
             try:
@@ -121,14 +124,14 @@ class Call:
     async def answer(self) -> CallEnd:
         """Wait until the call has ended or is given up. Cancelling this interrupts the call, and lets it clean up."""
         try:
-            await self._answered.wait()
+            return self._end or await self._wait()
         except asyncio.CancelledError:
             if self._task is None or not self._task.cancelling():  # A program may cancel all tasks of its loop.
                 self.interrupt("it was cancelled")
-            await self._answered.wait()
+            await self._wait()
             raise
-        assert self._end is not None
-        return self._end
+        finally:
+            self._timer.cancel()
 
     def interrupt(self, why: str) -> None:
         """Only the first interruption counts, because a second cancellation would cut a ``finally`` block short."""
@@ -148,16 +151,18 @@ class Call:
     def _time_out(self, timeout_s: float) -> None:
         self.interrupt(f"no answer within {timeout_s:g} s")
 
-    def _answer(self, end: CallEnd) -> None:
-        if self._end is None:
-            self._end = end
-            self._timer.cancel()
-            self._answered.set()
+    async def _wait(self) -> CallEnd:
+        self._waiter = self._mailbox.loop.create_future()
+        return self._end or await self._waiter
 
-    def _create_task(self, work: Callable[[], Awaitable[Any]]) -> asyncio.Task[CallEnd]:
-        task = self._task = self._mailbox.loop.create_task(self._caught(work))
+    def _answer(self, end: CallEnd) -> None:
+        self._end = self._end or end
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(self._end)
+
+    def _create_task(self, work: Coroutine[Any, Any, CallEnd]) -> asyncio.Task[CallEnd]:
+        task = self._task = self._mailbox.loop.create_task(work)
         _tasks.add(task)
-        task.add_done_callback(_tasks.discard)
         return task
 
     # -- where the function runs --------------------------------------------------------------------
@@ -178,22 +183,32 @@ class Call:
             arguments = self._handler.decode(self._payload), *arguments
         self.advance(Phase.RUNNING)
         result = self._handler.function(self.context, *arguments)
-        if inspect.isawaitable(result):
+        if type(result) not in _JSON_TYPES and inspect.isawaitable(result):
             # A blocking driver's connection must stay on its thread.
             result = self._await_on_loop(result) if self.threads and not self.transaction else await awaited(result)
-        check_result(result)
+        if type(result) not in _JSON_TYPES:
+            check_result(result)
         return result
 
     def encode(self, result: Any) -> Any:
         return self._handler.encode(self.context, result)
 
+    async def _on_loop(self) -> CallEnd:
+        # The callback is for a task that is cancelled before it starts. Finishing here saves a turn of the loop.
+        assert self._task is not None
+        self._task.remove_done_callback(self._ended)
+        end = await self._caught(self._steps)
+        if not self._mailbox.loop.is_closed():  # Otherwise the task is being garbage-collected.
+            self._finish(end)
+        return end
+
     def _on_thread(self) -> CallEnd:
         end: CallEnd = run_blocking(self._caught(self._steps))
         return end
 
-    async def _steps(self) -> Any:
+    def _steps(self) -> Awaitable[Any]:
         self.advance(Phase.QUEUED)
-        return await within(self._hooks, self.context, self._within_hooks, on_thread=self.threads is not None)
+        return within(self._hooks, self.context, self._within_hooks, on_thread=self.threads is not None)
 
     async def _within_hooks(self) -> Any:
         if self.transaction is None:
@@ -220,7 +235,7 @@ class Call:
             done.set()
 
         def start() -> None:
-            task = self._create_task(lambda: with_django_thread(awaited(work)))
+            task = self._create_task(self._caught(lambda: with_django_thread(awaited(work))))
             task.add_done_callback(ended)
             if self.interruption:
                 task.cancel()
@@ -250,6 +265,7 @@ class Call:
     def _finish(self, end: CallEnd) -> None:
         with self._lock:
             self.phase, self._thread = Phase.ENDED, None
+        _tasks.discard(self._task)
         try:
             self._on_end(self, end)
         finally:
@@ -258,7 +274,11 @@ class Call:
             if self.threads is None:
                 self._answer(end)
             else:
-                self._mailbox.post(self._answer, end)
+                # The thread stores the end before it looks for a waiter, and _wait() does the reverse. So the loop is
+                # woken only if somebody waits, and no waiter is missed.
+                self._end = self._end or end
+                if self._waiter is not None:
+                    self._mailbox.post(self._answer, end)
 
 
 def run_blocking(work: Coroutine[Any, Any, Any]) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple
+from typing import Literal
 
 from .call import Call
 
@@ -13,10 +13,8 @@ OVERDUE_S = 5.0
 """How long an async function may take to clean up after its timeout, before it counts as stuck."""
 
 
-class CallKey(NamedTuple):
-    role: str
-    """``handler``, ``query`` or ``claim``."""
-    operation_id: str = ""
+CallKey = tuple[Literal["handler", "query", "claim"], str]
+"""What is called, and for which operation id."""
 
 
 class LiveCalls:
@@ -38,7 +36,7 @@ class LiveCalls:
                 self._calls[key] = tuple(each for each in calls if each is not call)
 
     def handlers(self) -> list[Call]:
-        return [call for key, calls in self._calls.copy().items() if key.role == "handler" for call in calls]
+        return [call for (role, _), calls in self._calls.copy().items() if role == "handler" for call in calls]
 
     def occupies_thread(self, key: CallKey) -> bool:
         return key in self._calls and any(call.threads for call in self._calls.get(key, ()))

@@ -139,7 +139,7 @@ class HandlerRunner:
 
     def has_earlier_call(self, leader: Leader, attempt: Attempt) -> bool:
         """False if :meth:`earlier_outcome` would return None at once."""
-        running = self.live.occupies_thread(CallKey("handler", attempt.operation_id))
+        running = self.live.occupies_thread(("handler", attempt.operation_id))
         return running or (leader.cluster_id, attempt.operation_id, attempt.index) in self._late_results
 
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
@@ -149,7 +149,7 @@ class HandlerRunner:
         that two calls for one command never overlap.
         """
         deadline = time.monotonic() + timeout_s
-        while self.live.occupies_thread(CallKey("handler", attempt.operation_id)):
+        while self.live.occupies_thread(("handler", attempt.operation_id)):
             if time.monotonic() >= deadline:
                 return unknown("an earlier attempt's handler is still running")
             await asyncio.sleep(OVERRUN_POLL_S)
@@ -164,7 +164,8 @@ class HandlerRunner:
         timeout_s = handler.timeout_s if timeout_s is None else timeout_s
         if attempt._start_by < start_by.time:
             start_by = StartBy(attempt._start_by, PAST_DEADLINE)
-        key, context = CallKey("handler", attempt.operation_id), self._context(leader, attempt, timeout_s)
+        key: CallKey = "handler", attempt.operation_id
+        context = self._context(leader, attempt, timeout_s)
         return self._call(
             key, handler, context, timeout_s, attempt.payload, start_by, self._transaction(leader, attempt)
         )
@@ -192,7 +193,8 @@ class HandlerRunner:
 
     async def query(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Lookup:
         """Call the effect's query, if it has one. Raises :class:`FenceError` as :meth:`finish` does."""
-        query, key = self._queries.get(attempt.effect), CallKey("query", attempt.operation_id)
+        key: CallKey = "query", attempt.operation_id
+        query = self._queries.get(attempt.effect)
         if query is None or self._threads is None:
             return Lookup()
         # A failed query is repeated, so one that hangs would otherwise take all threads in the end.
@@ -211,7 +213,7 @@ class HandlerRunner:
             raise ResourceUnavailable(f"resource {self.name!r} is not open", outcome=Outcome.RETRY)
         log = self._log.bind(resource=self.name, token=str(leader.token))
         context = ClaimContext(leader.token, leader.holder, leader.cluster_id, time.monotonic() + timeout_s, log)
-        end = await self._answer(self._call(CallKey("claim"), self._claim, context, timeout_s))
+        end = await self._answer(self._call(("claim", ""), self._claim, context, timeout_s))
         if end.error is not None:
             raise ResourceUnavailable(
                 f"resource {self.name!r}: its claim hook raised {self._unless_refused(end.error)}",
@@ -266,18 +268,18 @@ class HandlerRunner:
 
     def _ended(self, key: CallKey, call: Call, end: CallEnd) -> None:
         """Runs on the call's thread. A late result is stored first, so that a retry finds either it or the call."""
-        context, error = call.context, end.error
-        if call.interruption and error is None and key.role == "handler" and not call.transaction:
-            self._late_results[context.cluster_id, key.operation_id, context.index] = end.value
+        (role, operation_id), context, error = key, call.context, end.error
+        if call.interruption and error is None and role == "handler" and not call.transaction:
+            self._late_results[context.cluster_id, operation_id, context.index] = end.value
             if len(self._late_results) > OVERRUNS_KEPT:
                 self._late_results.popitem(last=False)
         self.live.remove(key, call)
         if error is None or isinstance(error, Interrupted | NotStarted) or refusal_in(error, self._guarantee):
             return
-        if key.role == "query":
+        if role == "query":
             context.log.warning("query_raised", exc_info=error)
-        elif key.role == "handler":
-            failures.remember(key.operation_id, error)
+        elif role == "handler":
+            failures.remember(operation_id, error)
             if not isinstance(error, Retryable | Permanent):
                 context.log.warning("handler raised", exc_info=error)
 

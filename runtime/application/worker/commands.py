@@ -43,7 +43,7 @@ class Job(NamedTuple):
 
 async def execute_all(runner: HandlerRunner, leader: Leader, jobs: Sequence[Job]) -> list[Verdict]:
     """Run the jobs, and return a verdict for each in their order."""
-    hung = runner.hung
+    hung = runner.hung if any(runner.needs_thread(job.attempt.effect) for job in jobs) else ""
     begun = [
         None if runner.has_earlier_call(leader, job.attempt) else _begin(runner, leader, job, hung) for job in jobs
     ]
@@ -51,8 +51,9 @@ async def execute_all(runner: HandlerRunner, leader: Leader, jobs: Sequence[Job]
         if len(jobs) > 1 and any(each is None or (isinstance(each, Call) and each.transaction) for each in begun):
             # These may wait for an earlier call or for their ledger, and such waits must not add up.
             return await asyncio.gather(*map(partial(_finish, runner, leader), jobs, begun))
-        # Each call runs and times out by itself, so awaiting them in turn loses no time and needs no tasks.
-        return [await _finish(runner, leader, job, each) for job, each in zip(jobs, begun, strict=True)]
+        # Each call runs and times out by itself, so awaiting them in turn loses no time and needs no tasks. The last
+        # one comes first, because the others have usually ended by then, and need not wake the loop.
+        return [await _finish(runner, leader, jobs[at], begun[at]) for at in reversed(range(len(jobs)))][::-1]
     except asyncio.CancelledError:
         for each in begun:
             if isinstance(each, Call):
@@ -71,11 +72,11 @@ def explained(error: FencepostError) -> str:
 
 
 def _begin(runner: HandlerRunner, leader: Leader, job: Job, hung: str) -> Call | AttemptOutcome:
-    if time.monotonic() > job.start_by:
+    if time.monotonic() > (start_by := job.start_by):
         return TOO_LATE
     if hung and runner.needs_thread(job.attempt.effect):
         return waits(hung)  # Answer at once, so that the leader can try another worker.
-    return runner.begin(leader, job.attempt, job.left_s(), StartBy(job.start_by, TOO_LATE.error))
+    return runner.begin(leader, job.attempt, job.left_s(), StartBy(start_by, TOO_LATE.error))
 
 
 async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | AttemptOutcome | None) -> Verdict:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -174,3 +175,15 @@ async def test_close_waits_for_work_that_its_loop_has_not_started_yet() -> None:
     asyncio.get_running_loop().call_soon(release.set)
     await runtime.close()
     await endings.wait(1)
+
+
+async def test_work_does_not_inherit_the_context_of_the_code_that_woke_the_node(runtime: EffectsRuntime) -> None:
+    language, endings = contextvars.ContextVar("language", default="en"), Endings()
+
+    async def work() -> str:
+        return language.get()
+
+    language.set("de")
+    runtime.run(work, endings.done)
+    await endings.wait(1)
+    assert endings.heard[0][0] == "en"

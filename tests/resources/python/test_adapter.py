@@ -6,13 +6,12 @@ import asyncio
 import functools
 import json
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.outbox.handlers import EffectContext, Permanent, Retryable
@@ -22,24 +21,6 @@ from fencepost.resources.python.adapter import PythonEffect, PythonResource
 from ..subjects import attempt_of, token
 
 Open = Callable[..., Any]
-
-FOREVER_NS = 60_000_000_000
-
-
-@pytest_asyncio.fixture
-async def open_python() -> AsyncIterator[Open]:
-    opened: list[PythonResource] = []
-
-    async def make(handler: Any, *, timeout_ns: int = FOREVER_NS, **options: Any) -> PythonResource:
-        options.setdefault("guarantee", Guarantee.KEYED)
-        resource = PythonResource("mail", {"send": PythonEffect(handler, timeout_ns)}, **options)
-        opened.append(resource)
-        await resource.open()
-        return resource
-
-    yield make
-    for resource in opened:
-        await resource.close()
 
 
 async def run(resource: PythonResource, payload: Any = None, term: int = 1, name: str = "op-1") -> AttemptOutcome:

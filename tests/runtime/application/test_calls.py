@@ -9,7 +9,12 @@ from collections import Counter, defaultdict
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
 
+import django
+import msgspec
+import pydantic
 import pytest
+from django.conf import settings as django_settings
+from django.utils import timezone, translation
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import create_async_engine
 
@@ -268,3 +273,60 @@ async def test_handler_that_waited_for_a_thread_does_not_start_after_its_deadlin
         app.gate.set()
         found = [(await app.state(name), app.runs(name)) for name in ("crash", "exit", "permanent")]
     assert found == [("dead", (0, 0)), ("dead", (0, 0)), ("failed", (1, 1))]
+
+
+@everywhere
+async def test_language_and_time_zone_do_not_reach_the_next_call(app, monkeypatch):
+    if not django_settings.configured:
+        django_settings.configure(LOGGING_CONFIG=None, TIME_ZONE=None)
+    monkeypatch.setattr(django_settings, "TIME_ZONE", "UTC")
+    django.setup()
+    seen = []
+
+    def act(job):
+        seen.append((translation.get_language(), timezone.get_current_timezone_name()))
+        translation.activate("de")
+        timezone.activate("Asia/Tokyo")
+
+    app.act = act
+    async with app.running(concurrency=1):
+        for name in ("returns", "crash", "exit"):
+            await app.commit(name)
+            assert await app.state(name) == "succeeded"
+    assert seen == [("en-us", "UTC")] * 3
+
+
+class Model(pydantic.BaseModel):
+    does: str
+    note: str = ""
+    other: str = pydantic.Field(validation_alias=pydantic.AliasChoices("other", "another"))
+
+
+class Completed(Model):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def complete(cls, given):
+        return {"does": "nothing", **given}
+
+
+class Renamed(msgspec.Struct, rename="upper"):
+    does: str
+    note: str = ""
+
+
+@pytest.mark.parametrize(
+    ("payload", "fields"),
+    [
+        (Job, ["does"]),
+        (Model, ["does"]),
+        (Renamed, ["DOES"]),
+        (Completed, []),
+        (pydantic.RootModel[dict], []),
+        (dict, []),
+    ],
+)
+def test_resource_names_the_fields_that_a_typed_payload_certainly_needs(payload, fields):
+    outbox = Outbox()
+    outbox.handlers("shop", guarantee="keyed")
+    outbox.effect("work", resource="shop", payload=payload)(lambda context, payload: None)
+    assert outbox._definition("shop", "c").resource._required_fields("work") == fields

@@ -1,0 +1,191 @@
+"""What a call leaves behind, and what its interruption means. ``application/test_calls.py`` has the outcomes."""
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import gc
+import logging
+import sys
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from fencepost import Permanent, Retryable, StaleLeader
+from fencepost.base.mailbox import Mailbox
+from fencepost.outbox.resource import AttemptStatus, Guarantee
+from fencepost.resources.python.call import Call
+from fencepost.resources.python.endings import Interrupted, NotStarted, Phase, outcome_of
+from fencepost.resources.python.handler import HandlerRecord
+
+from ...waiting import eventually_async
+from ..subjects import token
+from .test_adapter import run
+
+shapes = pytest.mark.parametrize("shape", ["plain", "async", "decorated"])
+
+
+def shaped(shape, function):
+    async def awaiting(*arguments):
+        return function(*arguments)
+
+    return {"plain": function, "async": awaiting, "decorated": lambda *given: awaiting(*given)}[shape]
+
+
+@pytest.fixture
+def no_collections():
+    logging.disable()  # pytest keeps each log record, with its traceback.
+    gc.disable()
+    yield
+    gc.enable()
+    logging.disable(logging.NOTSET)
+
+
+@pytest.mark.parametrize(
+    ("error", "by_phase"),
+    [
+        (Interrupted(), "NOT_ATTEMPTED NOT_ATTEMPTED RETRY UNKNOWN UNKNOWN"),
+        (OSError(), "UNKNOWN NOT_ATTEMPTED RETRY UNKNOWN UNKNOWN"),
+        (StaleLeader("x"), "UNKNOWN NOT_ATTEMPTED RETRY UNKNOWN UNKNOWN"),
+        (Retryable(), "RETRY NOT_ATTEMPTED RETRY RETRY RETRY"),
+        (Permanent("x"), "FAILED NOT_ATTEMPTED FAILED FAILED FAILED"),
+        (NotStarted(), "NOT_ATTEMPTED NOT_ATTEMPTED NOT_ATTEMPTED"),
+    ],
+)
+def test_outcome_by_phase(error, by_phase):
+    for phase, status in zip(Phase, by_phase.split(), strict=False):
+        assert outcome_of(phase, error, Guarantee.NAKED).status.name == status, phase
+
+
+@shapes
+@pytest.mark.parametrize("kind", [OSError, Retryable, Permanent])
+async def test_failed_call_frees_its_local_variables(open_python, no_collections, shape, kind):
+    documents = weakref.WeakSet()
+
+    def upload():
+        documents.add(document := threading.Event())
+        error = OSError(bool(document))  # The frame and its exception now refer to each other.
+        raise error
+
+    def handler(context, payload):
+        try:
+            upload()
+        except OSError as error:
+            raise kind("no") from error
+
+    outcome = await run(await open_python(shaped(shape, handler)))
+    assert (outcome.error.endswith("no"), len(documents)) == (True, 0)
+
+
+@shapes
+@pytest.mark.parametrize(
+    "calls", [pytest.param(1000, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.endure)]
+)
+async def test_memory_stays_flat_while_half_of_the_calls_fail(open_python, no_collections, shape, calls):
+    resource = await open_python(shaped(shape, lambda context, number: 1 / (number % 2)), concurrency=2)
+
+    async def blocks_after(numbers):
+        for first in numbers[::10]:
+            outcomes = await asyncio.gather(*(run(resource, n, name=f"op-{n}") for n in range(first, first + 10)))
+            assert [each.status.name for each in outcomes] == ["UNKNOWN", "SUCCEEDED"] * 5
+        return sys.getallocatedblocks()
+
+    before = await blocks_after(range(600))
+    assert await blocks_after(range(600, 600 + calls)) - before < 900 + calls / 20
+
+
+@shapes
+async def test_context_variables_pass_from_a_hook_to_its_handler_and_not_to_the_next_call(open_python, shape):
+    tenants = contextvars.ContextVar("tenants", default="")
+
+    def hook(context):
+        tenants.set(tenants.get() + context.operation_id)
+        yield
+
+    resource = await open_python(shaped(shape, lambda *_: tenants.get()), around=[hook], concurrency=1)
+    assert [(await run(resource, name=name)).result for name in "ab"] == [b'"a"', b'"b"']
+
+
+def steps(context, payload):
+    yield
+
+
+async def async_steps(context, payload):
+    yield
+
+
+@shapes
+@pytest.mark.parametrize("generator", [steps, async_steps, contextlib.contextmanager(steps)])
+async def test_generator_behind_a_decorator_without_wraps_does_not_succeed(open_python, shape, generator):
+    outcome = await run(await open_python(shaped(shape, lambda context, payload: generator(context, 1))))
+    assert (outcome.status, "is a generator" in outcome.error) == (AttemptStatus.UNKNOWN, True)
+
+
+async def test_handler_that_returns_a_generator_expression_has_run(open_python):
+    outcome = await run(await open_python(lambda context, payload: (each for each in "ab")))
+    assert outcome.status is AttemptStatus.SUCCEEDED
+
+
+async def test_decorator_may_run_an_async_function_on_a_loop_of_its_own(open_python):
+    inner = shaped("async", lambda context, payload: payload)
+    resource = await open_python(functools.wraps(inner)(lambda *given: asyncio.run(inner(*given))))
+    assert (await run(resource, 5)).result == b"5"
+
+
+@pytest.mark.parametrize("decorated", [False, True])
+async def test_interrupted_handler_is_cancelled_once_and_hooks_cannot_mistake_that_for_an_error(open_python, decorated):
+    events, gate = [], asyncio.Event()
+
+    def hook(context):
+        try:
+            yield
+        except Exception as error:
+            raise Retryable from error
+
+    async def handler(context, payload):
+        try:
+            events.append("in")
+            await asyncio.Event().wait()
+        finally:
+            events.append("cleaning")
+            await gate.wait()
+            events.append("clean")
+
+    resource = await open_python((lambda context, _: handler(context, 1)) if decorated else handler, around=[hook])
+    running = asyncio.create_task(run(resource))
+    for event in ("in", "cleaning"):
+        await eventually_async(functools.partial(events.count, event))
+        await resource.revoke(token(1))
+    gate.set()
+    outcome = await running
+    assert (outcome.status, outcome.error, events[-1]) == (AttemptStatus.UNKNOWN, "its leader was deposed", "clean")
+
+
+@pytest.mark.parametrize("phase", [Phase.QUEUED, Phase.DECODING, Phase.RUNNING])
+async def test_call_that_was_answered_takes_no_further_step(phase):
+    gate, reached = threading.Event(), []
+
+    def step(*_):
+        reached.append(call.phase)
+        if call.phase is phase:
+            gate.wait(30)
+        return contextlib.nullcontext()
+
+    async def body():
+        reached.append("the decorated function")
+
+    with ThreadPoolExecutor(1) as threads:
+        handler, mailbox = (
+            HandlerRecord(lambda *_: step() and body(), False, 30, step),
+            Mailbox(asyncio.get_running_loop()),
+        )
+        call = Call(handler, None, mailbox=mailbox, threads=threads, timeout_s=30, hooks=[step])
+        call.start()
+        await eventually_async(lambda: phase in reached)
+        call.interrupt("stop")
+        end = await call.answer()
+        gate.set()
+        await eventually_async(lambda: call.phase is Phase.ENDED)
+    assert (end.phase, reached[-1]) == (phase, phase)
