@@ -36,6 +36,8 @@ class CommandSummary(Struct, kw_only=True):
     not_before_ns: Int64 | None = None
     scheduled: bool = False
     """Whether the command is unfinished and its not-before time is still ahead."""
+    cancel_asked_ns: Int64 | None = None
+    """When its cancellation was requested. The request stays in every state, until a redrive overrides it."""
     follows: str | None = None
     """If the command is a follow-up, the id of the command whose outcome it reports."""
 
@@ -76,7 +78,6 @@ class CommandDetail(CommandSummary, kw_only=True):
     not_before_ns: Int64 | None
     deadline_ns: Int64 | None
     next_try_ns: Int64 | None
-    cancel_asked_ns: Int64 | None = None
     may_have_been_applied: bool
     redrivable: bool = False
     """Whether the command can be redriven: it is dead or has failed, and may be sent again."""
@@ -213,9 +214,13 @@ class RetryCommand(CommandRequest):
 
 @change("command.redrive", idempotent=False)
 class RedriveCommand(CommandRequest):
-    """Retry a dead letter or a failed command. `not_applied` asserts that no attempt took effect."""
+    """Retry a dead letter or a failed command. `not_applied` asserts that no attempt took effect.
+
+    This overrides a request to cancel the command, except with `unless_cancelled`. Set that when you redrive many.
+    """
 
     not_applied: bool = False
+    unless_cancelled: bool = False
 
 
 @change("command.discard", idempotent=False)

@@ -127,7 +127,9 @@ def _outbox(data: bytes) -> dict[str, Any]:
         case Election():
             body["stages"] = [stage._asdict() for stage in record.stages]
         case Definitions():
-            body["on_end"] = {f"{resource}.{effect}": each._asdict() for resource, effect, each in record.on_end}
+            rows = [*body["on_end"], *body["in_lane"]]
+            body["in_lane"] = [f"{resource}.{effect}" for resource, effect, _ in record.in_lane]
+            body["on_end"] = {f"{resource}.{effect}": each._asdict() for resource, effect, each in rows}
         case Resolve():
             finding, result = _name(Finding, record.finding), json_or_text(record.result)
             body |= {"finding": finding, "attempt": record.attempt or None, "result": result}

@@ -134,6 +134,7 @@ class BlockedLane(Struct):
     attempt: int
     error: str
     waiting: int
+    cancel_requested: bool | UnsetType = UNSET
 
 
 class BlockedLanes(Struct):

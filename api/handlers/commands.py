@@ -15,6 +15,7 @@ from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnk
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
+from ...outbox.dispatch.proposing import propose
 from ...outbox.resource import Answered, Found
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
@@ -30,10 +31,12 @@ from ...outbox.state.codec import (
     encode,
 )
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.corrections import failing_follow_up
 from ...outbox.state.follow_ups import overtaken_by
 from ...outbox.state.machine import OutboxMachine
+from ...outbox.state.operator_requests import would_keep_cancel
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
-from ...outbox.state.revival import REVIVAL_LEVEL, why_final
+from ...outbox.state.revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...raft.core.entry import Entry, EntryKind
@@ -134,12 +137,15 @@ class CommandCalls:
         if command.state is CommandState.IN_DOUBT and command.cancel_ns:
             reply(_body(command, "requested"), None)
             return
-        if command.state in AT_REST:
-            raise _wrong(command, "it can no longer be cancelled")
+        if command.state in AT_REST and not would_keep_cancel(self.machine, command):
+            raise _too_late(command)
         call = self._call(request, reply, command, "cancelled")
         # From now on, an attempt of this command starts only after its dispatch entry has committed. So an attempt
         # that is dispatched after the cancel entry cannot start before the cancel is decided.
         tenure.hold(command)
+        if command.state in AT_REST:
+            self._amend(call, command, Cancel(command.operation_id, tenure.token, False, note), _cancel_kept)
+            return
 
         def answered(answer: Answered | None) -> None:
             found = Found.UNKNOWN if answer is None else answer.found
@@ -182,11 +188,13 @@ class CommandCalls:
             self.require_level("redriving a failed command", REVIVAL_LEVEL)
         elif command.state is not CommandState.DEAD:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
+        if request.unless_cancelled and command.cancel_ns:
+            raise _wrong(command, "its cancellation was requested")
         if newer := overtaken_by(self.machine, command):
             why = f"it would reach its target after {newer!r}, which reports a newer ending"
             raise _wrong(command, why, "" if failed else suggested("command discard", command.operation_id))
         call = self._call(request, reply, command, "redriven")
-        entry = Redrive(command.operation_id, note)
+        entry = Redrive(command.operation_id, note, request.unless_cancelled and self.machine.level >= AMENDMENT_LEVEL)
         # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still
         # recognises the operation id, which is not known after a restore.
         doubt = self._doubt_about(tenure, command)
@@ -235,11 +243,16 @@ class CommandCalls:
                 discard = suggested("command discard", command.operation_id)
                 raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
             raise _wrong(command, "it counts as not applied already")
+        entry = Resolve(command.operation_id, finding, 0, None, result, note)
+        if result not in (b"", command.result) and (follow_up := failing_follow_up(self.machine, command)):
+            tenure.hold(follow_up)  # An attempt that is not in the log yet must not start with the old result.
+            call = self._call(request, reply, command, "resolved")
+            self._amend(call, command, entry, partial(_corrected, result, follow_up.operation_id))
+            return
         retried = command.state not in AT_REST and self._doubt_about(tenure, command) not in (Doubt.NONE, Doubt.OPEN)
         if not retried and command.state not in (CommandState.IN_DOUBT, CommandState.DEAD):
             raise _wrong(command, "only a command in doubt or a dead letter can be resolved")
         call = self._call(request, reply, command, "resolved")
-        entry = Resolve(command.operation_id, finding, 0, None, result, note)
         if retried:
             tenure.withdraw(command, lambda: self._propose(call, command, entry, "resolved"))
         else:
@@ -285,6 +298,18 @@ class CommandCalls:
     def _propose(self, call: PendingCall, command: CommandRecord, entry: OutboxEntry, word: str) -> None:
         sink = call.contained_sink(_RequestSink(call, command, word))
         self.loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), sink, (None,))
+
+    def _amend(
+        self, call: PendingCall, command: CommandRecord, entry: OutboxEntry, decide: Callable[[CommandRecord], Decision]
+    ) -> None:
+        """Propose an entry that changes no command's state. ``decide`` makes the reply from the record afterwards."""
+
+        def applied() -> None:
+            call.answer(decide(self.machine.commands.get(command.operation_id) or command))
+
+        propose(
+            self.loop, entry, applied=call.contained(applied), failed=lambda: call.fail(_unknown(command, "changed"))
+        )
 
 
 @dataclass
@@ -335,6 +360,28 @@ def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> D
     return Decision(command.operation_id, did, did != "requested", state, attempt, error, entry_index)
 
 
+def _cancel_kept(command: CommandRecord) -> Decision:
+    if command.state is CommandState.CANCELLED:  # It was redriven or settled just before the request was applied.
+        return _body(command, "cancelled")
+    if command.state not in AT_REST and command.cancel_ns:
+        return _body(command, "requested")
+    raise _too_late(command)
+
+
+def _too_late(command: CommandRecord) -> WrongState:
+    kept = command.cancel_ns and command.state is not CommandState.SUCCEEDED
+    remark = "; the request is kept, so it runs again only if it is redriven by its id" if kept else ""
+    return _wrong(command, f"it can no longer be cancelled{remark}")
+
+
+def _corrected(result: bytes, follow_up_id: str, command: CommandRecord) -> Decision:
+    if command.result != result:
+        step = suggested("command resolve", follow_up_id, "--as failed --note TEXT")
+        why = "its result was not corrected, because its follow-up is running or may have been applied"
+        raise _wrong(command, why, f"repeat the request; if the follow-up's outcome stays unknown, first run:  {step}")
+    return _body(command, "resolved")
+
+
 def _not_in_log(operation_id: str, found: WaitingRows) -> NotFound:
     for row in found.rows:
         return NotFound(
@@ -367,6 +414,8 @@ def _redrive_unsafe(command: CommandRecord) -> WrongState:
 def _suggestion(command: CommandRecord) -> str:
     if command.state is CommandState.IN_DOUBT:
         return suggested("command resolve", command.operation_id, "--as done|failed --note TEXT")
+    if command.state is CommandState.DEAD and command.cancel_ns:
+        return suggested("command discard", command.operation_id)
     if command.state is CommandState.DEAD:
         return suggested("command redrive", command.operation_id) + ", or discard"
     return suggested("command show", command.operation_id, "--history")

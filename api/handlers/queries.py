@@ -239,7 +239,6 @@ class NodeQueries:
             metadata=dict(command.metadata),
             deadline_ns=command.deadline_ns or None,
             next_try_ns=command.next_try_ns or None,
-            cancel_asked_ns=command.cancel_ns or None,
             may_have_been_applied=self._may_have_been_applied(command),
             redrivable=(command.state is CommandState.DEAD or may_be_revived(command, self.machine.level))
             and not overtaken_by(self.machine, command),
@@ -279,6 +278,7 @@ class NodeQueries:
             error=command.error or None,
             not_before_ns=command.not_before_ns if 0 < command.not_before_ns < NEVER_NS else None,
             scheduled=self._is_scheduled(command),
+            cancel_asked_ns=command.cancel_ns or None,
             follows=origin_of(command),
         )
 

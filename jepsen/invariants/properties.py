@@ -25,6 +25,7 @@ from .ledger import Commit, Ledger
 from .observed import Leadership, ObservedNode, runs_of
 from .outbox.activation_barrier import ActivationBarrier
 from .outbox.answers import TrueAnswers
+from .outbox.apart import RunApart
 from .outbox.bounded_concurrency import BoundedConcurrency
 from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
@@ -87,6 +88,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     PauseHolds,
     RateHolds,
     CancelHolds,
+    RunApart,
     TimelyCancelWins,
     SubmissionOrder,
 )

@@ -118,6 +118,7 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         settings |= {"max_pending": 0, "one_per_lane": 0, "lacking": "", **focus.settings}
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
+    settings["on_end_in_lane"] = int(settings["on_end"] and settings["level"] >= 5 and seed // ON_END_EVERY % 2 == 0)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in INITIAL_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():

@@ -12,7 +12,7 @@ from ...outbox.handlers import Permanent, Retryable
 from ...outbox.resource import Attempt, Guarantee
 from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.codec import Retention
-from ...outbox.state.on_end import OnEnd, OnEndByEffect
+from ...outbox.state.on_end import OnEnd, OnEndByEffect, OnEndInLane
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import Options
 from ..sim.application import Application
@@ -93,7 +93,8 @@ def specs(
 def on_end_of(settings: Parameters) -> OnEndByEffect:
     """Send each resource's follow-ups to the next resource."""
     names = str(settings["resources"]).split() if settings.get("on_end") else []
-    return {(names[at - 1], "credit"): OnEnd(name, "settle") for at, name in enumerate(names)}
+    kind = OnEndInLane if settings.get("on_end_in_lane") else OnEnd
+    return {(names[at - 1], "credit"): kind(name, "settle") for at, name in enumerate(names)}
 
 
 def options_of(settings: Parameters) -> Options:

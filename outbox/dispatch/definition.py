@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ..resource import Resource
-from ..state.on_end import OnEnd
+from ..state.on_end import AnyOnEnd
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 
 
@@ -18,5 +18,5 @@ class Definition:
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     dispatch: DispatchPolicy = field(default_factory=DispatchPolicy)
     activation: ActivationPolicy = field(default_factory=ActivationPolicy)
-    on_end: Mapping[str, OnEnd] = field(default_factory=dict)
+    on_end: Mapping[str, AnyOnEnd] = field(default_factory=dict)
     """The follow-up of each effect that has one."""

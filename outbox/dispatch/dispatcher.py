@@ -41,7 +41,9 @@ from .choosing.rate_limit import RateLimit
 from .context import EffectsContext, ManagedResource
 from .gathering import Gathering
 from .health import HealthTracker
+from .in_doubt import PASSED
 from .policy import OnDead, began_ns, judge
+from .restored_lanes import RestoredLanes
 from .shared_entries import SharedEntries
 
 BUSY_NS = 50_000_000
@@ -90,6 +92,7 @@ class Dispatcher:
             dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK,
             one_per_lane=capabilities(resource).one_per_lane,
         )
+        self.restored: RestoredLanes | None = None
         self._held: set[str] = set()
         """The ids of commands that are being cancelled.
 
@@ -197,6 +200,9 @@ class Dispatcher:
             if not commands:
                 due_ns = self.breakers.due_ns(queue, concurrency, cluster_now, apart=apart)
                 break
+            if self.restored and not (commands := self.restored.admit(commands)):
+                due_ns = cluster_now  # Many more lanes may have to be held, so continue in the next turn.
+                break
             self.rate.started(len(commands), cluster_now)
             started.append(self._start(commands))
             self._paced_until_ns = now + PACE_NS if started[-1].deferred else 0
@@ -260,8 +266,10 @@ class Dispatcher:
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
         given_up = [""] * len(batch.commands)
+        if self.restored:
+            given_up = [PASSED if each.lane_position in self.restored.passed else "" for each in batch.commands]
         for position, each in enumerate(batch.commands) if batch.doubts else ():
-            if each.index in batch.doubts:
+            if each.index in batch.doubts and not given_up[position]:
                 given_up[position] = self._why_not_repeated(each, batch.doubts[each.index])
         # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
         # not attempted completes the cancellation.
@@ -476,6 +484,7 @@ class Dispatcher:
             live = all(
                 command.state is CommandState.DISPATCHED
                 and command.attempt == attempt.number
+                and command.payload == attempt.payload  # An operator may have corrected a follow-up.
                 and command.token == self._authority.token
                 for command, attempt in zip(batch.commands, batch.attempts, strict=True)
             )

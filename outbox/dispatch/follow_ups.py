@@ -7,7 +7,7 @@ from contextlib import suppress
 from ...base.errors import FencepostError
 from ..state.codec import Definitions, Enqueue
 from ..state.follow_ups import enqueue_entry
-from ..state.on_end import OnEndByEffect
+from ..state.on_end import IN_LANE_LEVEL, OnEnd, OnEndByEffect, OnEndInLane, rows_of
 from .context import EffectsContext
 from .proposing import propose
 
@@ -18,7 +18,6 @@ ENQUEUED_BYTES_MAX = 1 << 20
 The request and the result of each must be parsed, which blocks the leader's loop.
 """
 
-LEVEL_TOO_LOW = "it has an effect with on_end, which needs feature level 3"
 UPGRADE = "fencepost cluster upgrade"
 
 
@@ -33,10 +32,10 @@ class FollowUps:
         self._source: OnEndByEffect | None = None
         """This node's configured definitions at the time of the last recording, kept in order to notice a reload."""
         self._enqueuing = False
-        self.blocked: frozenset[str] = frozenset()
-        """The resources that use ``on_end`` while the feature level is too low for follow-ups.
+        self.blocked: dict[str, str] = {}
+        """The resources for whose ``on_end`` the feature level is too low, each with the reason.
 
-        Their commands must not end yet, because their follow-ups would never be created.
+        Their commands must not end yet, because their follow-ups would be missing or out of order.
         """
 
     @property
@@ -51,12 +50,16 @@ class FollowUps:
         they were proposed, so the definitions then apply to that command.
         """
         machine, wanted = self._context.machine, self._context.on_end
-        if machine.level < 3 and wanted:
-            self.blocked = frozenset(resource for resource, _ in wanted)
+        self.blocked = {}
+        for (resource, _), on_end in wanted.items():
+            setting, level = ("on_end_in_lane", IN_LANE_LEVEL) if isinstance(on_end, OnEndInLane) else ("on_end", 3)
+            if machine.level < level:
+                self.blocked[resource] = f"has an effect with {setting}, which needs feature level {level}"
+                # If the cluster is new and has not chosen its feature level yet, this call makes it raise the level.
+                with suppress(FencepostError):
+                    self._context.require_level(setting, level)
+        if self.blocked and machine.level < 3:
             self._not_recorded()
-            # If the cluster is new and has not chosen its feature level yet, this call makes it raise the level.
-            with suppress(FencepostError):
-                self._context.require_level("on_end", 3)
             return
         current = machine.on_end if self._recorded is None else self._recorded
         restored = self._recorded is None and machine.incarnation != self._incarnation
@@ -68,10 +71,12 @@ class FollowUps:
             (name, effect): on_end for (name, effect), on_end in current.items() if effect not in settled.get(name, ())
         }
         self._source, wanted = wanted, {**kept, **wanted}
+        if self.blocked:  # Calls that are still running must get their follow-ups, if only without a shared lane.
+            self._source, wanted = None, {key: OnEnd(*each[:3]) for key, each in wanted.items()}
         if wanted != current or (wanted and restored):
-            rows = [(resource, effect, on_end) for (resource, effect), on_end in sorted(wanted.items())]
-            propose(self._context.node_loop, Definitions(self._incarnation, rows), failed=self._not_recorded)
-        self._recorded, self.blocked = wanted, frozenset()
+            entry = Definitions(self._incarnation, rows_of(wanted, OnEnd), rows_of(wanted, OnEndInLane))
+            propose(self._context.node_loop, entry, failed=self._not_recorded)
+        self._recorded = wanted
 
     def _not_recorded(self) -> None:
         self._recorded = self._source = None

@@ -24,6 +24,8 @@ from .proposing import propose
 _LOG = get_logger("fencepost.effects")
 _IN_DOUBT = CommandState.IN_DOUBT
 
+PASSED = "not executed: a later command of its lane took effect before the restore"
+"""The error of a command that ``restored_lanes`` has stopped. Later leaders read it from the state."""
 ASK_AGAIN_S = 5.0
 """The pause before a failed query is repeated."""
 REPEATS_PER_S = 2
@@ -127,9 +129,8 @@ class InDoubtResolver:
             timer.cancel()
         finding = None if answer is None or command.state is not _IN_DOUBT else self._finding(command, answer)
         if answer is not None and finding is not None:
-            entry = Resolve(
-                command.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
-            )
+            note = PASSED if command.error == PASSED and finding is Finding.NOT_DONE else "asked by its leader"
+            entry = Resolve(command.operation_id, finding, attempt, self._authority.token, answer.result, note)
             propose(self._context.node_loop, entry)
         elif answer is None:
             in_doubt = self._context.machine.counts[command.resource][_IN_DOUBT]
@@ -147,4 +148,4 @@ class InDoubtResolver:
             return Finding.DONE if answer.found is Found.APPLIED else None
         if command.lost_attempts >= self._managed.definition.retry.of(command.effect).lost_max:
             return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
-        return Finding.ABSENT
+        return Finding.NOT_DONE if command.error == PASSED and not command.cancel_ns else Finding.ABSENT

@@ -13,7 +13,7 @@ from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, Wro
 from ...base.logs import get_logger
 from ..capabilities import Capabilities
 from ..health.facts import DispatchFacts
-from ..resource import Fence
+from ..resource import Fence, is_queryable
 from ..state.codec import Activation
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
@@ -32,6 +32,7 @@ from .limits import BacklogWatch
 from .policy import STEP_DOWNS_MAX, OnDead
 from .proposing import propose
 from .pruning import Pruner
+from .restored_lanes import RestoredLanes
 from .scans import Scan, in_slices
 
 _LOG = get_logger("fencepost.effects")
@@ -109,6 +110,8 @@ class ResourceSession:
     def fill(self) -> Scan:
         """Fill the queue from the replicated state. Commands that arrive meanwhile are added by further passes."""
         self.filling, machine = True, self._context.machine
+        if (token := self._authority.token).incarnation > 1 and is_queryable(self.resource):
+            self.dispatcher.restored = RestoredLanes(self._context, token, self.dispatcher.queue, self.resolver)
         blocks = self._managed.definition.dispatch.on_dead is OnDead.BLOCK
         for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
             for command in part:
@@ -206,7 +209,10 @@ class ResourceSession:
             self._backlog_watch.check()
         if self._managed.outgoing and self.state is ActivationState.ACTIVE:
             self.enter(ActivationState.DRAINING)
-        return self.dispatcher.pump()
+        due_ns = self.dispatcher.pump()
+        if self.dispatcher.restored and not self.dispatcher.paused:
+            self.dispatcher.restored.pump()
+        return due_ns
 
     def facts(self, now_ns: int) -> DispatchFacts:
         context, queue, breakers = self._context, self.dispatcher.queue, self.dispatcher.breakers
@@ -258,6 +264,8 @@ class ResourceSession:
         name, breakers = f"resource {self.name!r}", self.dispatcher.breakers
         ready_ns = self._ready_at_ns(command, now_ns)
         until = in_words(ready_ns - now_ns)
+        if self.dispatcher.restored and self.dispatcher.restored.holds(command.lane):
+            return f"{name} is being asked how far lane {command.lane!r} had got before the restore"
         if ahead := self.dispatcher.queue.behind(command):
             return f"it is behind {ahead} in lane {command.lane!r}"
         if command.next_try_ns > ready_ns:

@@ -31,7 +31,7 @@ from .authority import Authority
 from .calls.timeouts import ASK_TIMEOUT_S
 from .context import MOMENTARY, EffectsContext
 from .deadlines import Deadlines
-from .follow_ups import LEVEL_TOO_LOW, UPGRADE, FollowUps
+from .follow_ups import UPGRADE, FollowUps
 from .proposing import propose
 from .resource_session import ResourceSession
 from .scans import Scan, Scans
@@ -171,7 +171,7 @@ class Tenure:
                 if not (session.blocked and session.last_error.startswith(held.message)):
                     session.block(held.message, held.remedy)
             elif name in self._follow_ups.blocked and not session.blocked:
-                session.block(LEVEL_TOO_LOW, UPGRADE)
+                session.block(f"it {self._follow_ups.blocked[name]}", UPGRADE)
             elif session.blocked and name not in self._follow_ups.blocked:
                 session.unblock()
 
@@ -225,7 +225,7 @@ class Tenure:
         """Raises :class:`LevelTooLow` if the resource's commands need follow-ups, but the feature level has none."""
         if resource in self._follow_ups.blocked:
             raise LevelTooLow(
-                f"resource {resource!r} has an effect with on_end, which needs feature level 3",
+                f"resource {resource!r} {self._follow_ups.blocked[resource]}",
                 next_step=UPGRADE,
             )
 

@@ -21,6 +21,7 @@ from ...raft.node.observers import LoopObserver
 from ...raft.node.waiters.proposals import ProposalSink
 from ..requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Connection, Wait
 from ..state.changes import Changes
+from ..state.codec import OMITTED_RESULT
 from ..state.command_state import CommandState
 from ..state.listing import records_at
 from ..state.machine import Expired, OutboxMachine, SubmitResult
@@ -268,7 +269,7 @@ def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Ans
         command.term,
         replayed,
         _STATE_NAMES[command.state],
-        command.result,
+        b"null" if command.result == OMITTED_RESULT else command.result,
         "COMMAND_FAILED" if failed else "",
         command.error if failed else "",
     )

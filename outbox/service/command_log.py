@@ -115,6 +115,7 @@ def line_of(command: CommandRecord) -> dict[str, Any]:
         "effect": command.effect,
         "lane": command.lane,
         "state": command.state.value,
+        **({"cancel_requested": True} if command.cancel_ns else {}),
         "index": command.index,
         "attempts": command.attempt,
         "failures": command.failures,

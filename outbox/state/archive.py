@@ -52,7 +52,7 @@ class Archive:
         self.count = 0
         """The number of archived commands that are not forgotten. The outdated copies in ``hidden`` are included."""
         self.hidden: dict[tuple[int, int], str] = {}
-        """When an archived failed command is redriven, its copy here becomes outdated, and lookups must skip that copy.
+        """When an archived command is redriven or amended, its copy here becomes outdated, and lookups must skip it.
         This maps each such copy's (block number, log index) to the command's resource.
         """
         self.volumes: deque[Volume] = deque()
@@ -153,6 +153,12 @@ class Archive:
         self.hidden[found[0], command.index] = command.resource
         return found[0], command.index
 
+    def hidden_runs(self) -> Iterator[Run]:
+        """The run of each outdated copy."""
+        for number, index in self.hidden:
+            head, runs = self._head(number)
+            yield runs[head.indexes.index(index)]
+
     def may_hold(self, operation_id: str) -> bool:
         """A quick check in memory: False if the id is certainly not archived.
 
@@ -210,7 +216,7 @@ class Archive:
     def oldest_key(self) -> tuple[int, int]:
         """The key that the oldest run's first command would have in ``hidden``.
 
-        One key is enough: only failed commands are hidden, and a failed command is always alone in its run.
+        One key is enough: only expanded commands are hidden, and such a command is always alone in its run.
         """
         return self.first, self._front[0].indexes[self.skipped]
 

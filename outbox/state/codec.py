@@ -6,7 +6,7 @@ The client encodes a submission once, and the same bytes are appended, replicate
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Annotated, Any, NamedTuple
 
@@ -17,7 +17,7 @@ from ...base.metadata import NO_METADATA, CarriesMetadata, add_trace, check_meta
 from ...base.token import FencingToken
 from ...base.values import UNPRINTABLE, InvalidValue, check_limits
 from ...raft.core.entry import new_tuple
-from .on_end import FOLLOW_UP_PREFIX, OnEnd, is_follow_up_id
+from .on_end import FOLLOW_UP_PREFIX, OnEnd, OnEndInLane, is_follow_up_id
 
 FORMAT_VERSION = 1
 
@@ -56,6 +56,10 @@ TIME_NS_MAX = 1 << 62
 NEVER_NS = TIME_NS_MAX - 1
 """The ``not_before_ns`` of a command that enters the log only to be cancelled. It is not shown to users."""
 PAYLOAD_BYTES_MAX = 1 << 20
+OMITTED_RESULT = b"null "
+"""Stands for a result that could not be kept. Every reader of JSON, in any version, takes it for null. Canonical JSON
+has no spaces, so a follow-up can tell it from a real null.
+"""
 
 
 class Command(NamedTuple):
@@ -173,6 +177,8 @@ class Redrive(NamedTuple):
 
     operation_id: str
     note: str
+    unless_cancelled: bool = False
+    """Whether a request to cancel the command prevails. Needs feature level 5."""
 
 
 class Retry(NamedTuple):
@@ -227,6 +233,8 @@ class Definitions(NamedTuple):
 
     incarnation: int
     on_end: list[tuple[str, str, OnEnd]]
+    in_lane: Sequence[tuple[str, str, OnEndInLane]] = ()
+    """Needs feature level 5."""
 
 
 class Enqueue(NamedTuple):
@@ -339,8 +347,8 @@ def encode(entry: OutboxEntry) -> bytes:
         return SUBMIT_HEAD + _ENCODER.encode(entry)
     if type(entry) is Enqueue and not entry.follow_up_id:
         return _HEADS[ENQUEUE] + _ENCODER.encode(())
-    if type(entry) is Cancel and not entry.also_in_doubt:
-        return _HEADS[CANCEL] + _ENCODER.encode(entry[:4])
+    if isinstance(entry, (Cancel, Redrive, Definitions)) and not entry[-1]:  # Older versions lack the last field.
+        return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry[:-1])
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 

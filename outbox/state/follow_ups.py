@@ -19,10 +19,10 @@ import msgspec
 from ...base.values import InvalidValue, parse
 from ...raft.core.entry import Entry
 from .bookkeeping import HISTORY_ROWS_MAX
-from .codec import PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
+from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
 from .command_state import CommandState
 from .lifecycle import SubmitResult
-from .on_end import FOLLOW_UP_PREFIX, is_follow_up_id
+from .on_end import FOLLOW_UP_PREFIX, IN_LANE_LEVEL, OnEndInLane, by_effect, is_follow_up_id
 from .record import AT_REST, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
@@ -40,7 +40,7 @@ class _Origin(msgspec.Struct):
 
 
 def apply_definitions(state: OutboxState, entry: Entry, definitions: Definitions) -> None:
-    state.on_end = {(resource, effect): on_end for resource, effect, on_end in definitions.on_end}
+    state.on_end = by_effect(*definitions.on_end, *definitions.in_lane)
     if state.incarnation != definitions.incarnation:
         state.incarnations.append((entry.index, definitions.incarnation))
 
@@ -60,30 +60,42 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         if command.rows[-2].state == command.state:
             # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.
             continue
-        follow_up = FollowUp(
-            id=_id_of(state, command, command.rows[-1]),
-            resource=on_end.resource,
-            effect=on_end.effect,
-            lane=_lane_of(command),
-            term=entry.term,
-            time_ns=entry.time_ns,
-            command_id=command.operation_id,
-            command_resource=command.resource,
-            command_effect=command.effect,
-            state=command.state,
-            result=command.result,
-            error=command.error,
-            request=command.payload,
-            metadata=dict(sorted(command.metadata.items())),
-        )
-        if follow_up.lane and state.level >= 4:
-            _link_to_earlier_ending(state, command, follow_up)
+        follow_up_id, lane = _id_of(state, command, command.rows[-1]), _lane_of(command)
+        previous = _link_to_earlier_ending(state, command, follow_up_id) if lane and state.level >= 4 else ""
+        if previous and state.level >= IN_LANE_LEVEL:
+            # The endings of one command must stay in order, even if ``on_end_in_lane`` has changed between them.
+            lane = (state.follow_ups.get(previous) or state.commands[previous]).lane
+        elif command.lane and isinstance(on_end, OnEndInLane):
+            lane = _shared_lane(command)
+        follow_up = _report(command, follow_up_id, on_end.resource, on_end.effect, lane, entry.term)
         state.follow_ups[follow_up.id] = follow_up
         state.hash_sum = sum_of(state.hash_sum + follow_up_hash(follow_up))
 
 
-def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_up: FollowUp) -> None:
-    """Record that ``follow_up`` comes after the command's previous follow-up.
+def _report(
+    command: CommandRecord, follow_up_id: str = "", resource: str = "", effect: str = "", lane: str = "", term: int = 0
+) -> FollowUp:
+    """The follow-up for the command's latest ending."""
+    return FollowUp(
+        id=follow_up_id,
+        resource=resource,
+        effect=effect,
+        lane=lane,
+        term=term,
+        time_ns=command.rows[-1].time_ns,
+        command_id=command.operation_id,
+        command_resource=command.resource,
+        command_effect=command.effect,
+        state=command.state,
+        result=command.result,
+        error=command.error,
+        request=command.payload,
+        metadata=dict(sorted(command.metadata.items())),
+    )
+
+
+def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_up_id: str) -> str:
+    """Record that this follow-up comes after the command's previous one. Returns the id of that one, or else empty.
 
     The command's history shows that too, but the command may be forgotten long before a dead follow-up is redriven.
     """
@@ -94,7 +106,8 @@ def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_u
         if _may_yet_be_delivered(state, newer_id if older_id.startswith(_RESUMED) else older_id):
             links[older_id] = newer_id
     if previous := _previous_follow_up(state, command):
-        links.setdefault(previous, follow_up.id)
+        links.setdefault(previous, follow_up_id)
+    return previous
 
 
 def _previous_follow_up(state: OutboxState, command: CommandRecord) -> str:
@@ -133,7 +146,7 @@ def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitR
     if not state.follow_ups or enqueue.follow_up_id not in ("", next(iter(state.follow_ups))):
         return None
     _, follow_up = state.follow_ups.popitem(last=False)
-    command = _command_of(follow_up, enqueue if enqueue.follow_up_id else enqueue_entry(follow_up), entry.index)
+    command = _command_of(state, follow_up, enqueue if enqueue.follow_up_id else enqueue_entry(follow_up), entry.index)
     while command.operation_id in state.commands:
         # The id is taken. Clients may no longer submit ids in the form of a follow-up's, but earlier versions allowed
         # it.
@@ -143,13 +156,13 @@ def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitR
     return SubmitResult(command, False, False)
 
 
-def _command_of(follow_up: FollowUp, enqueue: Enqueue, index: int = 0) -> CommandRecord:
+def _command_of(state: OutboxState, follow_up: FollowUp, enqueue: Enqueue, index: int = 0) -> CommandRecord:
     """Build the command for a follow-up. Its index is 0 while the follow-up still waits for a log index.
 
     The command gets the term and time at which the original command ended. So if a backup holds a waiting follow-up,
     the restored cluster sees that the command is old, and that the earlier incarnation may have executed it.
     """
-    fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up, enqueue)
+    fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up, enqueue, state.level)
     command = CommandRecord(
         follow_up.id,
         *fields,
@@ -166,7 +179,9 @@ def _command_of(follow_up: FollowUp, enqueue: Enqueue, index: int = 0) -> Comman
 def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
     """The command with this id, for display. It may be a follow-up that has no index yet."""
     follow_up = state.follow_ups.get(operation_id)
-    return state.commands.get(operation_id) if follow_up is None else _command_of(follow_up, enqueue_entry(follow_up))
+    if follow_up is None:
+        return state.commands.get(operation_id)
+    return _command_of(state, follow_up, enqueue_entry(follow_up))
 
 
 def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
@@ -207,14 +222,31 @@ def _lane_of(command: CommandRecord) -> str:
     return FOLLOW_UP_PREFIX + command.operation_id if ended_before or command.state not in _LAST_ENDINGS else ""
 
 
-def _payload_of(follow_up: FollowUp, enqueue: Enqueue) -> bytes:
+def _shared_lane(command: CommandRecord) -> str:
+    """The lane for the follow-ups of all commands in this command's lane. A name that is too long is hashed."""
+    name = f"{FOLLOW_UP_PREFIX}{command.resource}:{command.lane}"
+    if len(name.encode()) <= LANE_BYTES_MAX:
+        return name
+    return FOLLOW_UP_PREFIX + hashlib.blake2b(name.encode(), digest_size=16).hexdigest()
+
+
+def payload_for(state: OutboxState, command: CommandRecord) -> bytes:
+    """The payload that reports the command's latest ending."""
+    follow_up = _report(command)
+    return _payload_of(follow_up, enqueue_entry(follow_up), state.level)
+
+
+def _payload_of(follow_up: FollowUp, enqueue: Enqueue, level: int) -> bytes:
     """The follow-up's JSON payload.
 
     If the payload would be too large, the request or the result or both are set to null, and named in ``omitted``.
+    From feature level 5, that also names a result which the command itself could not keep.
     """
     request = _embedded(follow_up.request, is_json=enqueue.request_is_json)
     result = _embedded(follow_up.result, is_json=enqueue.result_is_json)
     for omitted in ((), ("request",), ("result",), ("request", "result")):
+        if follow_up.result == OMITTED_RESULT and level >= 5 and "result" not in omitted:
+            continue
         fields = {
             "command_id": follow_up.command_id,
             "effect": follow_up.command_effect,

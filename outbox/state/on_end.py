@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
 """The states that can have a follow-up."""
 FOLLOW_UP_PREFIX = "on-end-"
+IN_LANE_LEVEL = 5
 
 
 class OnEnd(NamedTuple):
@@ -18,8 +19,32 @@ class OnEnd(NamedTuple):
     states: tuple[str, ...] = ENDINGS
 
 
-OnEndByEffect = Mapping[tuple[str, str], OnEnd]
+class OnEndInLane(NamedTuple):
+    """An :class:`OnEnd` with ``on_end_in_lane``: the follow-ups of the commands of one lane share a lane too.
+
+    It is a type of its own because ``OnEnd`` is public, stored and hashed as a tuple of three.
+    """
+
+    resource: str
+    effect: str
+    states: tuple[str, ...] = ENDINGS
+    in_lane: bool = True
+
+
+AnyOnEnd = OnEnd | OnEndInLane
+_Kind = TypeVar("_Kind", OnEnd, OnEndInLane)
+
+OnEndByEffect = Mapping[tuple[str, str], AnyOnEnd]
 """The ``on_end`` settings, keyed by the resource and effect of the original command."""
+
+
+def rows_of(settings: OnEndByEffect, kind: type[_Kind]) -> list[tuple[str, str, _Kind]]:
+    """The settings of one kind, as entries and snapshots store them."""
+    return [(resource, effect, each) for (resource, effect), each in sorted(settings.items()) if isinstance(each, kind)]
+
+
+def by_effect(*rows: tuple[str, str, AnyOnEnd]) -> dict[tuple[str, str], AnyOnEnd]:
+    return {(resource, effect): on_end for resource, effect, on_end in rows}
 
 
 def is_follow_up_id(operation_id: str) -> bool:

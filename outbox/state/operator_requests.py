@@ -10,9 +10,10 @@ from . import earlier_levels
 from .bookkeeping import begin_change, finish_change, is_current
 from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
 from .command_state import CommandState
+from .corrections import correct_result
 from .follow_ups import overtaken_by
-from .record import CommandRecord
-from .revival import REVIVAL_LEVEL, may_be_revived, revive
+from .record import TERMINAL, CommandRecord
+from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amending, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
 from .uncertainty import may_have_been_applied
@@ -27,7 +28,11 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     command = state.commands.get(cancel.operation_id)
     if command is None or not is_current(state, entry, command.resource, cancel.token):
         return []
-    if command.state is _IN_DOUBT and not cancel.also_in_doubt:
+    if command.state in TERMINAL and would_keep_cancel(state, command):
+        with amending(state, entry, command):
+            command.cancel_ns = entry.time_ns
+        return []
+    if command.state is _IN_DOUBT and not (cancel.also_in_doubt or would_keep_cancel(state, command)):
         return []
     trigger = _cancel_trigger(state, entry, command, cancel)
     after = TRANSITIONS[trigger].get(command.state)
@@ -47,6 +52,12 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
         command.maybe_applied = False  # The leader's query has ruled out the unanswered attempts.
     finish_change(state, entry, command, after, command.attempt, command.token, note)
     return [command]
+
+
+def would_keep_cancel(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether the command is at rest but could run again, so that it would record a request to cancel it."""
+    could_run = command.state in (_IN_DOUBT, _DEAD) or may_be_revived(command)
+    return could_run and not command.cancel_ns and state.level >= AMENDMENT_LEVEL
 
 
 def _cancel_trigger(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
@@ -80,6 +91,8 @@ def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[CommandR
 def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[CommandRecord]:
     command = state.commands.get(redrive.operation_id)
     if command is None or command.state not in TRANSITIONS[Trigger.REDRIVE] or overtaken_by(state, command):
+        return []
+    if redrive.unless_cancelled and command.cancel_ns:
         return []
     if command.state is _DEAD:
         del state.dead[command.resource][command.index]
@@ -115,6 +128,8 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     if resolve.finding not in _FINDINGS:
         raise unknown_entry(f"resolution at index {entry.index} with finding {resolve.finding}")
     command = state.commands.get(resolve.operation_id)
+    if command is not None and resolve.token is None and resolve.finding == Finding.DONE and resolve.result:
+        correct_result(state, entry, command, resolve)
     mistaken = command is not None and command.state is _DEAD and resolve.finding == Finding.DONE
     if command is None or (command.state is not _IN_DOUBT and not mistaken):
         return []

@@ -1,18 +1,23 @@
-"""Makes a failed command unfinished again, so that it can be redriven. Needs feature level 3.
+"""Changes commands that have ended: revives a failed one for a redrive, or amends one in the state that it has.
 
-A failed command may already be in the archive, whose blocks never change. The command is then loaded back into memory
+Such a command may already be in the archive, whose blocks never change. The command is then loaded back into memory
 with its index and history, and lookups skip the archived copy until the retention removes that copy.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
 from .command_state import CommandState
-from .record import CommandRecord
+from .record import TERMINAL, CommandRecord
 from .state import OutboxState
 from .state_digest import command_hash_sum, hidden_hash, sum_of
 
 REVIVAL_LEVEL = 3
+AMENDMENT_LEVEL = 5
 
 STORED_ANSWER = " (the resource's stored answer)"
 """A suffix for the error text, added when the resource only repeated its stored answer to an earlier request.
@@ -39,7 +44,7 @@ def may_be_revived(command: CommandRecord, level: int = SUPPORTED_LEVEL) -> bool
 
 
 def revive(state: OutboxState, command: CommandRecord) -> None:
-    """Remove a failed command from the finished commands. The caller must update its state and the counts."""
+    """Remove a command from the finished commands. The caller must update its state and the counts."""
     if command.operation_id in state.by_id:
         state.ended.remove(command)
         return
@@ -47,3 +52,23 @@ def revive(state: OutboxState, command: CommandRecord) -> None:
     state.hash_sum = sum_of(state.hash_sum + hidden_hash(*copy) + command_hash_sum(command))
     state.by_id[command.operation_id] = command
     state.by_index.insert(command)
+
+
+@contextmanager
+def amending(state: OutboxState, entry: Entry, command: CommandRecord) -> Iterator[None]:
+    """Lets the block change any field of an expanded command but its state.
+
+    No row is added to the history, where it would look like another ending.
+    """
+    if command.operation_id not in state.by_id:
+        revive(state, command)
+        command.finished_ns = entry.time_ns  # It is archived again, and the archive is ordered by this time.
+        state.ended.append(command)
+    if state.captures.active:
+        state.captures.keep(command)
+    backlog, is_pending = state.backlogs[command.resource], command.state not in TERMINAL
+    backlog.count(command, -is_pending)
+    before = command_hash_sum(command)
+    yield
+    backlog.count(command, is_pending)
+    state.hash_sum = sum_of(state.hash_sum - before + command_hash_sum(command))

@@ -16,8 +16,7 @@ from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ...raft.core.contents import Contents, Volume, VolumeName
 from .blocks import Block
 from .codec import Activation, Retention
-from .command_state import CommandState
-from .on_end import OnEnd
+from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordWithMetadata, as_stored
 from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
@@ -76,6 +75,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     hidden: list[tuple[int, int, str]] = []
     strengthened: list[tuple[str, int]] = []
     newer_endings: list[tuple[str, str]] = []
+    on_end_in_lane: list[tuple[str, str, OnEndInLane]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -131,7 +131,8 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
         additions = Additions(
             fenced_terms=sorted(state.fenced_terms.items()),
             purge=state.purge if state.purge.index else None,
-            on_end=[(resource, effect, on_end) for (resource, effect), on_end in sorted(state.on_end.items())],
+            on_end=rows_of(state.on_end, OnEnd),
+            on_end_in_lane=rows_of(state.on_end, OnEndInLane),
             incarnations=state.incarnations,
             hidden=[(*key, resource) for key, resource in sorted(archive.hidden.items())],
             strengthened=sorted(state.strengthened.items()),
@@ -257,13 +258,9 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.fenced_terms, state.strengthened = dict(additions.fenced_terms), dict(additions.strengthened)
     state.newer_endings = dict(additions.newer_endings)
     state.purge = additions.purge or Purge()
-    state.on_end = {(resource, effect): on_end for resource, effect, on_end in additions.on_end}
+    state.on_end = by_effect(*additions.on_end, *additions.on_end_in_lane)
     state.incarnations = additions.incarnations
-    for number, index, resource in additions.hidden:
-        state.archive.hidden[number, index] = resource
-        # This is the outdated archived copy of a redriven command. Loading the archive will count it as a failed
-        # command, so subtract it here.
-        state.counts_of(resource)[CommandState.FAILED] -= 1
+    state.archive.hidden.update({(number, index): resource for number, index, resource in additions.hidden})
 
 
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
@@ -309,7 +306,9 @@ def _load_records(state: OutboxState, chunk: bytes) -> None:
 
 
 def _arrange(state: OutboxState) -> None:
-    """Sort the tables that are not in log order."""
+    """Sort the tables that are not in log order, and take the archive's outdated copies out of the counts."""
+    for run in state.archive.hidden_runs():
+        state.counts[run.resource][run.state] -= 1
     for resource, pending in state.pending.items():
         if any(command.lane_position != index for index, command in pending.items()):
             in_places = sorted(pending.values(), key=lambda command: command.lane_position)

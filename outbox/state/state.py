@@ -12,7 +12,7 @@ from .backlog import Backlog
 from .capture import Captures
 from .codec import Activation, Election, Retention
 from .command_state import CommandState
-from .on_end import OnEnd
+from .on_end import AnyOnEnd
 from .record import TERMINAL, CommandRecord
 from .tables import ID_PARTS, INDEX_BITS, RecordsById, RecordsByIndex, Remembered
 
@@ -113,7 +113,7 @@ class OutboxState:
         """For each resource, the index of the last activation that raised its guarantee. From feature level 4."""
         self.newer_endings: dict[str, str] = {}
         """Maps an undelivered follow-up's id to that of its command's next follow-up. From feature level 4."""
-        self.on_end: dict[tuple[str, str], OnEnd] = {}
+        self.on_end: dict[tuple[str, str], AnyOnEnd] = {}
         """The ``on_end`` definitions in force, by resource and effect."""
         self.incarnations: list[tuple[int, int]] = []
         """(log index, incarnation) of the first entry in which each incarnation recorded ``on_end`` definitions."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ...base.settings import TEXT, Kind, did_you_mean, setting, show
-from ...outbox.state.on_end import ENDINGS, OnEnd, OnEndByEffect
+from ...outbox.state.on_end import ENDINGS, AnyOnEnd, OnEnd, OnEndByEffect, OnEndInLane
 
 
 def parse_states(value: Any, _folder: Path = Path()) -> tuple[str, ...]:
@@ -29,8 +29,8 @@ class OnEndSettings:
         "states", Kind("list of states", parse_states, text=False), "the endings to report", default=ENDINGS
     )
 
-    def definition(self) -> OnEnd:
-        return OnEnd(self.resource, self.effect, self.states)
+    def definition(self, *, in_lane: bool) -> AnyOnEnd:
+        return (OnEndInLane if in_lane else OnEnd)(self.resource, self.effect, self.states)
 
 
 def on_end_problems(on_end: OnEndByEffect, effects: Mapping[str, Collection[str]]) -> Iterator[str]:
@@ -38,7 +38,8 @@ def on_end_problems(on_end: OnEndByEffect, effects: Mapping[str, Collection[str]
 
     ``effects`` has the effect names of every resource.
     """
-    for start, (resource, effect, _) in on_end.items():
+    for start, target in on_end.items():
+        resource, effect = target.resource, target.effect
         key = "resources.{}.effects.{}.on_end".format(*start)
         if resource not in effects:
             yield f"{key}: there is no resource {resource!r}{did_you_mean(resource, effects)}"

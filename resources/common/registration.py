@@ -30,7 +30,7 @@ from ...base.times import FOREVER_NS
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
 from ...outbox.state.backlog_limits import Limits
-from ...outbox.state.on_end import OnEnd
+from ...outbox.state.on_end import AnyOnEnd
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger.records import Ledger
 from .secret_files import SecretFile, read_secret
@@ -98,7 +98,7 @@ class ResourceSettings(RetrySettings, ABC):
 
     name: str
     effects: Mapping[str, Any] = field(default_factory=dict)
-    on_end: Mapping[str, OnEnd] = field(default_factory=dict)
+    on_end: Mapping[str, AnyOnEnd] = field(default_factory=dict)
     """The follow-up of each effect. Every kind has this setting, so it is not a field of ``effect_type``."""
     retry_by_effect: Mapping[str, RetrySettings] = field(default_factory=dict)
     required: bool = setting(

@@ -13,6 +13,7 @@ from ...base import values
 from ...base.errors import ConfigurationError
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent
 from ...outbox.resource import Found
+from ...outbox.state.codec import OMITTED_RESULT
 from ..common.handlers import TIMEOUT_NS
 from ..common.ledger.query import Lookup
 from ..common.outcomes import RESULT_BYTES_MAX
@@ -75,10 +76,10 @@ class PythonEffect:
             encoded = values.encode(result)
         except Exception as error:  # Encoding may execute the result's own code.
             context.log.warning("result_not_json", error=printable(error))
-            return b"null"
+            return OMITTED_RESULT
         if len(encoded) > RESULT_BYTES_MAX:
             context.log.warning("result_too_large", bytes=len(encoded), limit=RESULT_BYTES_MAX)
-            return b"null"
+            return OMITTED_RESULT
         return encoded
 
     def _lookup(self, context: EffectContext, answer: Any) -> Lookup:

@@ -11,6 +11,7 @@ from typing import Any
 from ...base.settings import setting
 from ...base.values import encode
 from ...outbox.resource import Attempt
+from ...outbox.state.codec import OMITTED_RESULT
 from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.shared_settings import word_lists
@@ -97,9 +98,9 @@ def _not_null(text: str, value: Any) -> str:
 def result_json(packed: bytes) -> bytes:
     """The replies as ``{"replies": [...]}``, or ``null`` if they are too large."""
     if not packed:
-        return b"null"
+        return OMITTED_RESULT
     result = encode({"replies": _text(unpack(packed))})
-    return result if len(result) <= RESULT_BYTES_MAX else b"null"
+    return result if len(result) <= RESULT_BYTES_MAX else OMITTED_RESULT
 
 
 def _text(reply: Any) -> Any:

@@ -20,6 +20,7 @@ from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
 from ...outbox.dispatch.choosing.interruptions import WORKER_LOST
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
+from ...outbox.state.codec import OMITTED_RESULT
 from ..common.adapter import fence_of
 from ..common.errors import unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
@@ -358,12 +359,14 @@ class ServiceResource(HandlerAdapter):
 
     def _result(self, reply: Verdict, operation_id: str) -> bytes:
         """The result as canonical JSON, or null if it cannot be stored: the effect has succeeded anyway."""
+        if reply.result_omitted:
+            return OMITTED_RESULT
         with suppress(values.InvalidValue):
             result = values.encode(values.parse(bytes(reply.result) or b"null"))
             if len(result) <= RESULT_BYTES_MAX:
                 return result
         _log.warning("result_not_kept", resource=self.name, operation=operation_id, bytes=len(reply.result))
-        return b"null"
+        return OMITTED_RESULT
 
     # -- one call ------------------------------------------------------------------------------------
 

@@ -173,6 +173,8 @@ class Verdict(Struct, kw_only=True, omit_defaults=True):
     after_s: Seconds = 0
     final: bool = False
     """With ``failed``: the rejection is the target's answer for the operation id, earlier attempts included."""
+    result_omitted: bool = False
+    """With ``done``: there was a result, but it could not be kept."""
 
 
 class Reply(Verdict, kw_only=True, omit_defaults=True):

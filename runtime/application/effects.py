@@ -15,7 +15,7 @@ from ...base.foreign import check_models_kept, is_lazy_text
 from ...base.values import dumps, encode, plain, typed, typed_decoder
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
-from ...outbox.state.on_end import OnEnd
+from ...outbox.state.on_end import AnyOnEnd, OnEnd, OnEndInLane
 from ...resources.common.on_end import parse_states
 from ...resources.python.handler import check_result
 from ..sources.drivers import run, run_async
@@ -48,6 +48,7 @@ class Effect(Generic[P, R]):
         timeout_s: float | None = None,
         query: Callable[[EffectContext, P], Any] | None = None,
         on_end: Effect[Any, Any] | OnEnd | None = None,
+        on_end_in_lane: bool = False,
     ) -> None:
         """Raises :class:`ConfigurationError` for non-JSON types. ``function`` is None if ``Outbox.declare`` is used."""
         self.name = name
@@ -56,7 +57,12 @@ class Effect(Generic[P, R]):
         self.result = result
         self.retry = retry
         self.timeout_s = timeout_s
-        self.on_end = None if on_end is None else _checked_on_end(name, on_end)
+        self.on_end: AnyOnEnd | None = None
+        if on_end is not None:
+            target = _checked_on_end(name, on_end)
+            self.on_end = OnEndInLane(*target) if on_end_in_lane else target
+        elif on_end_in_lane:
+            raise ConfigurationError(f"effect {name!r}: on_end_in_lane needs on_end")
         self._function = function
         self._query = query
         self._outbox: Outbox | None = None

@@ -35,7 +35,7 @@ class Ending(Generic[Request, Result]):
 
     ``Ending[Order, str]`` converts ``request`` and ``result`` to these types; a bare ``Ending`` has JSON values.
     ``result`` is None unless the command succeeded. ``omitted`` names ``request`` or ``result`` if it was replaced by
-    None to keep the payload within its size limit.
+    None: a result above 64 KiB or one that is not JSON, or what would take the payload past its size limit.
     """
 
     command_id: str

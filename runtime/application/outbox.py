@@ -65,6 +65,7 @@ class Outbox(OutboxResources):
         retry: Retry | None = ...,
         query: Callable[[EffectContext, P], Any] | None = ...,
         on_end: Effect[Any, Any] | OnEnd | None = ...,
+        on_end_in_lane: bool = ...,
         timeout_s: Duration | None = ...,
         timeout: Duration | None = ...,
     ) -> Definer[P]: ...
@@ -78,6 +79,7 @@ class Outbox(OutboxResources):
         retry: Retry | None = ...,
         query: Callable[[EffectContext, Any], Any] | None = ...,
         on_end: Effect[Ending[P, R], Any] | Effect[dict[str, Any], Any] | OnEnd | None = ...,
+        on_end_in_lane: bool = ...,
         timeout_s: Duration | None = ...,
         timeout: Duration | None = ...,
     ) -> InferringDefiner[P, R]: ...
@@ -91,6 +93,7 @@ class Outbox(OutboxResources):
         retry: Retry | None = None,
         query: Callable[[EffectContext, Any], Any] | None = None,
         on_end: Effect[Any, Any] | OnEnd | None = None,
+        on_end_in_lane: bool = False,
         timeout_s: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Any:
@@ -106,7 +109,8 @@ class Outbox(OutboxResources):
         ``query`` settles a command that would otherwise be in doubt. It takes the handler's arguments and returns the
         result if the effect was applied, False if it was not, and None if it cannot tell.
 
-        ``on_end`` is the effect that receives an :class:`Ending` whenever a command of this effect ends.
+        ``on_end`` is the effect that receives an :class:`Ending` whenever a command of this effect ends. With
+        ``on_end_in_lane``, the follow-ups of one lane run one at a time, in the order in which their commands ended.
 
         Raises :class:`ConfigurationError`.
         """
@@ -135,6 +139,7 @@ class Outbox(OutboxResources):
                 timeout_s=optional_seconds(timeout_s, timeout),
                 query=query,
                 on_end=on_end,
+                on_end_in_lane=on_end_in_lane,
             )
             check_type(effect.payload, f"effect {own_name!r}: its payload", thorough=payload is _INFERRED)
             if payload is _INFERRED:
@@ -153,6 +158,7 @@ class Outbox(OutboxResources):
         payload: type[P],
         retry: Retry | None = ...,
         on_end: Effect[Any, Any] | OnEnd | None = ...,
+        on_end_in_lane: bool = ...,
     ) -> Effect[P, Any]: ...
 
     @overload
@@ -165,6 +171,7 @@ class Outbox(OutboxResources):
         result: type[R],
         retry: Retry | None = ...,
         on_end: Effect[Any, Any] | OnEnd | None = ...,
+        on_end_in_lane: bool = ...,
     ) -> Effect[P, R]: ...
 
     def declare(
@@ -176,13 +183,16 @@ class Outbox(OutboxResources):
         result: Any = Any,
         retry: Retry | None = None,
         on_end: Effect[Any, Any] | OnEnd | None = None,
+        on_end_in_lane: bool = False,
     ) -> Effect[P, Any]:
         """Declare the types of an effect that its resource implements, such as SQL in the configuration file.
 
         ``retry`` overrides the resource's retry policy for this effect. ``on_end`` overrides the effect's follow-up.
         """
         own = None if retry is None else retry.policy()
-        effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own, on_end=on_end)
+        effect: Effect[P, Any] = Effect(
+            name, resource, payload, result, retry=own, on_end=on_end, on_end_in_lane=on_end_in_lane
+        )
         self._add(effect)
         return effect
 

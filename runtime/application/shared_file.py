@@ -16,6 +16,7 @@ from ...base.units import SECOND
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.resource import Guarantee
 from ...outbox.state.backlog_limits import Limits
+from ...outbox.state.on_end import OnEndInLane
 from ...resources.common.registration import parse_rate
 from ...resources.python.adapter import HORIZON_NS
 from .definitions import Attached
@@ -70,10 +71,12 @@ def _rate(interval_ns: int) -> str:
 
 
 def _effect(effect: Effect[Any, Any]) -> Table:
+    on_end = effect.on_end
     return _given(
         timeout=None if effect.timeout_s is None else format_duration(duration_ns(effect.timeout_s)),
         retry=effect.retry and _retry(effect.retry),
-        on_end=effect.on_end and {**effect.on_end._asdict(), "states": list(effect.on_end.states)},
+        on_end=on_end and {"resource": on_end.resource, "effect": on_end.effect, "states": list(on_end.states)},
+        on_end_in_lane=isinstance(on_end, OnEndInLane) or None,
     )
 
 

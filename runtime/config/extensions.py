@@ -12,7 +12,7 @@ from ...base.errors import ConfigurationError
 from ...outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
 from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.policy import RetryPolicy
-from ...outbox.state.on_end import OnEnd
+from ...outbox.state.on_end import AnyOnEnd
 from ...raft.node.runner import BlockingRunner, ThreadRunner
 from ...raft.ports import Clock, LogStore, Machine, Randomness
 from ...storage.disk import Disk
@@ -49,7 +49,7 @@ class Declared:
     """What a program says about single effects of one resource. It takes precedence over the resource's definition."""
 
     retry: Mapping[str, RetryPolicy]
-    on_end: Mapping[str, OnEnd]
+    on_end: Mapping[str, AnyOnEnd]
 
     def amend(self, definition: Definition) -> Definition:
         retry = replace(definition.retry, by_effect={**definition.retry.by_effect, **self.retry})

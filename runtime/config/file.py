@@ -255,16 +255,21 @@ def _read_effects(
         keys = ", ".join(f"{key} = …" for key, (_, each) in settings_of(section).items() if each.required)
         document.problem(path, f"no effect; add [{'.'.join(path)}.NAME]{keys and ' with '}{keys}")
     # The effects of a plugin may have a key of their own that is named retry.
-    also = ("on_end",) if "retry" in settings_of(section) else ("on_end", "retry")
+    also = ("on_end", "on_end_in_lane", *(() if "retry" in settings_of(section) else ("retry",)))
     effects, on_end, retry = {}, {}, {}
     for name in tables:
         keys_given, where = document.table(tables, [*path, name]), [*path, name, "on_end"]
         if (effect := document.section(section, keys_given, [*path, name], also=also)) is not None:
             effects[name] = effect
+        in_lane = keys_given.get("on_end_in_lane", False)
+        if not isinstance(in_lane, bool):
+            document.problem([*path, name, "on_end_in_lane"], "must be true or false")
+        elif in_lane and "on_end" not in keys_given:
+            document.problem([*path, name, "on_end_in_lane"], "needs on_end")
         if not isinstance(keys_given.get("on_end", {}), dict):
             document.problem(where, 'must be a table such as {resource = "shop", effect = "settle"}')
         elif "on_end" in keys_given and (target := document.section(OnEndSettings, keys_given["on_end"], where)):
-            on_end[name] = target.definition()
+            on_end[name] = target.definition(in_lane=in_lane)
         if "retry" in also and "retry" in keys_given:
             where = [*path, name, "retry"]
             retry[name] = document.section(RetrySettings, document.table(keys_given, where), where)

@@ -145,6 +145,7 @@ class Note(Input, frozen=True):
 
 class Redrive(Note, frozen=True):
     not_applied: Annotated[bool, Meta(description="You have checked that no attempt took effect.")] = False
+    unless_cancelled: Annotated[bool, Meta(description="Refuse it if its cancellation was requested.")] = False
 
 
 class Resolution(Input, frozen=True):

@@ -24,7 +24,9 @@ from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import CANCEL, NEVER_NS, Cancel, Command, OutboxEntry, encode, with_metadata
+from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine, SubmitResult
+from ...outbox.state.operator_requests import would_keep_cancel
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.level import LevelTooLow
@@ -106,6 +108,7 @@ class Cancellations:
         for name in names:
             self.unswept[name] = self.unswept.pop(name)
         await self._cancel(names)
+        await self._cancel_archived(names)
         return names
 
     async def enter(self, commands: Mapping[Row, Command]) -> tuple[list[Row], set[str]]:
@@ -162,13 +165,27 @@ class Cancellations:
         for first in range(0, len(names), PROPOSED_AT_ONCE):
             await self._commit(self._cancels(names[first : first + PROPOSED_AT_ONCE]))
 
-    def _cancels(self, names: Iterable[str]) -> list[Cancel]:
+    async def _cancel_archived(self, names: Sequence[str]) -> None:
+        """A failed command can be redriven even from the archive, so it must keep the request too."""
+        if not any(counts[CommandState.FAILED] for counts in self._machine.counts.values()):
+            return
+        cancels = []
+        for name in names:
+            if name in self.notes and self._service.is_archived(name):
+                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+                cancels += self._cancels([name], archived=True)
+        for cancel in cancels:  # Applying each reads the archive again.
+            await self._commit([cancel])
+
+    def _cancels(self, names: Iterable[str], *, archived: bool = False) -> list[Cancel]:
         """The entries that cancel these commands. Until they are applied, no attempt of the commands starts."""
         cancels, also_in_doubt = [], self._machine.level >= CANCEL_IN_DOUBT_LEVEL
         unaffected = TERMINAL if also_in_doubt else AT_REST
         for name in dict.fromkeys(names):
-            command = self._machine.by_id.get(name)
-            if command and name in self.notes and command.state not in unaffected and not command.cancel_ns:
+            command = (self._machine.commands if archived else self._machine.by_id).get(name)
+            if not command or name not in self.notes or command.cancel_ns:
+                continue
+            if command.state not in unaffected or would_keep_cancel(self._machine, command):
                 with suppress(LevelTooLow):  # The command cannot start either, and a later sweep tries again.
                     self._tenure.check_may_end(command.resource)
                     self._tenure.hold(command)

@@ -28,7 +28,7 @@ outbox.handlers(
 @outbox.effect(resource="books.eu")
 def settle(context: EffectContext, ending: dict) -> None: ...
 
-@outbox.effect(resource="mail", on_end=settle)
+@outbox.effect(resource="mail", on_end=settle, on_end_in_lane=True)
 def send(context: EffectContext, text: str) -> None: ...
 
 @outbox.effect(

@@ -36,6 +36,23 @@ def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
     assert (result.exit_code, error_of(result)["committed"]) == (6, "yes")
 
 
+def test_redrive_of_many_leaves_out_commands_whose_cancellation_was_requested(fresh, monkeypatch):
+    def cancel(name):
+        with pytest.raises(WrongState, match="the request is kept"):
+            fresh.call("command.cancel", id=name)
+
+    fresh.add("dead", "a1", "a2", "b1")
+    cancel("a1")
+    assert command(fresh, "list").stdout.count("dead (cancel requested)") == 1
+    monkeypatch.setattr(operator_requests, "confirm", lambda _: cancel("b1"))
+    result = command(fresh, "redrive", "--all", "-o", "json")
+    assert {each["id"]: each["did"] for each in json.loads(result.stdout)["items"]} == {
+        "a2": "redriven",
+        "b1": "refused",
+    }
+    assert command(fresh, "redrive", "a1").exit_code == 0
+
+
 def test_redrive_includes_failed_commands_only_if_that_state_is_asked_for(fresh):
     for each in ("a1", "b1"):
         assert fresh.client.submit(Command(each, "ledger", "debit", each[0])).state == "failed"

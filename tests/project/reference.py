@@ -184,7 +184,8 @@ def _configuration() -> Iterator[str]:
     yield "## [resources.NAME.effects.EFFECT]\n"
     yield from _by_kind({kind: each.effect_type for kind, each in _KINDS.items()})
     yield "## [resources.NAME.effects.EFFECT.on_end]\n"
-    yield "An effect of any kind can have a [follow-up](../lifecycle.md#follow-ups).\n"
+    yield "An effect of any kind can have a [follow-up](../lifecycle.md#follow-ups)."
+    yield "Set `on_end_in_lane = true` in the effect's own table to keep the follow-ups of each lane in order.\n"
     yield from _settings(OnEndSettings)
     yield "## [resources.NAME.effects.EFFECT.retry]\n"
     yield "This table replaces the resource's whole retry policy for one effect.\n"

@@ -298,6 +298,7 @@ def test_definitions_digest_ignores_paths(tmp_path: Path) -> None:
     ("on_end", "problem"),
     [
         ('"ledger.credit"', "on_end: must be a table such as"),
+        ('{resource = "ledger", effect = "credit"}\non_end_in_lane = 1', "must be true or false"),
         ('{resource = "ledger"}', "on_end.effect: missing"),
         ('{resource = "ledger", effect = "credit", states = ["in_doubt"]}', "did you mean 'in-doubt'?"),
         ('{resource = "legder", effect = "credit"}', "there is no resource 'legder'; did you mean 'ledger'?"),

@@ -206,7 +206,8 @@ class AdminClient:
         cancelled only if that attempt turns out not to have been applied.
 
         Raises :class:`NotFound`, :class:`WrongState` (it has ended, or is in doubt), :class:`NoLeader` or
-        :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`.
+        :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`. A command that could run again keeps the
+        request despite :class:`WrongState`.
         """
         return await self._decide(CancelCommand(id_text(operation_id), note), timeout_s)
 

@@ -103,6 +103,8 @@ def blocked_lane_lines(resources: Mapping[str, ResourceStatus]) -> Iterator[str]
 def _next_step(lane: BlockedLane) -> str:
     if lane.reason == "in-doubt":
         return f"check the resource, then resolve it:  {suggested('command show', lane.id, '--history')}"
+    if lane.reason == "dead" and lane.cancel_requested:
+        return f"its cancellation was requested, so give it up:  {suggested('command discard', lane.id)}"
     if lane.reason == "dead":
         return f"discard it, or fix the cause and run:  {suggested('command redrive', lane.id)}"
     if lane.reason == "unknown-effect":

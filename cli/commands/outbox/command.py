@@ -58,12 +58,18 @@ def list_columns(render: Renderer, rows: Sequence[CommandSummary]) -> list[Colum
     columns: list[Column | str] = [*_IDENTITY, "attempt", "token", "submitted=submitted_ns", "error"]
     if render.format == "tsv":  # Scripts read these columns by position.
         columns.append("due=not_before_ns")
-    elif any(row.scheduled for row in rows):
-        columns[columns.index("state")] = Column("state", lambda row: row.state + " (scheduled)" * row.scheduled)
+        return columns
+    columns[columns.index("state")] = Column("state", _state_text)
+    if any(row.scheduled for row in rows):
         columns.insert(-1, "due=not_before_ns")
-    if render.format != "tsv" and any(row.follows for row in rows):
+    if any(row.follows for row in rows):
         columns.insert(1, "follows")
     return columns
+
+
+def _state_text(row: CommandSummary) -> str:
+    is_unwanted = bool(row.cancel_asked_ns) and row.state is not CommandState.CANCELLED
+    return row.state + " (scheduled)" * row.scheduled + " (cancel requested)" * is_unwanted
 
 
 def _follow_up_text(link: FollowUpLink) -> str:

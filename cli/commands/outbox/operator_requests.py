@@ -10,6 +10,7 @@ import click
 
 from ....api.commands import (
     CancelCommand,
+    CommandDetail,
     CommandSummary,
     DiscardCommand,
     GetCommand,
@@ -98,14 +99,16 @@ def retry(session: Session, note: str, **selection: Any) -> None:
     help="Retry a dead letter under the same id. It keeps its history and moves to the end of its lane. Dead letters "
     "of one lane keep the order in which they were submitted; if one is refused, those after it are skipped. If the "
     "resource reports that a command was applied, it succeeds and the answer is 'resolved'. A failed command can be "
-    "redriven too, but filters select those only with --state failed." + _SELECTION_HELP,
+    "redriven too, but filters select those only with --state failed. A command whose cancellation was requested "
+    "is redriven only by its ID." + _SELECTION_HELP,
 )
 @_selection
 @_note
 @click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
 def redrive(session: Session, note: str, not_applied: bool, **selection: Any) -> None:
-    states = ("dead", "failed") if selection["operation_id"] else ("dead",)
-    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied), states, **selection)
+    in_bulk = not selection["operation_id"]
+    states = ("dead",) if in_bulk else ("dead", "failed")
+    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied, in_bulk), states, **selection)
 
 
 @subcommand(
@@ -117,6 +120,7 @@ def redrive(session: Session, note: str, not_applied: bool, **selection: Any) ->
     help="Record the outcome of a command in doubt, after you have checked the resource. Nothing is executed. done: "
     "it succeeded. failed: it was not applied, and becomes a dead letter. A dead letter that was applied after all "
     "can be resolved as done. A command that is being retried after an unknown outcome can be resolved too. "
+    "If the follow-up fails on the result that you gave, resolve the command again with another. "
     "Filters select commands in doubt unless --state is given." + _SELECTION_HELP,
 )
 @_selection
@@ -172,10 +176,17 @@ def _run(
         rows, following = session.run(lambda client: find_commands(client, states, **filters))
         if following is not None:
             session.render.notice(f"more may match: --after-index {following}")
+        if verb == "redrive" and (unwanted := [row for row in rows if row.cancel_asked_ns]):
+            rows = [row for row in rows if not row.cancel_asked_ns]
+            session.render.warning(
+                f"left out {_describe(unwanted)} whose cancellation was requested, such as {unwanted[0].id!r}; "
+                "discard each, or redrive it by its id"
+            )
     elif dry_run:
         rows = [found := session.ask(GetCommand(operation_id))]
         retried = verb == "resolve" and found.may_have_been_applied and found.state in _STATES["cancel"]
-        if (found.state not in states and not retried) or (found.state == "failed" and not found.redrivable):
+        allowed = found.state in states or retried or (verb == "resolve" and _has_open_result(found))
+        if not allowed or (found.state == "failed" and not found.redrivable):
             raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}")
     else:
         _send_one(session, request, operation_id)
@@ -188,6 +199,12 @@ def _run(
     if rows and not yes:
         confirm(f"{verb.capitalize()} {_describe(rows)}")
     _send_many(session, verb, RequestBatch(verb, rows, request))
+
+
+def _has_open_result(command: CommandDetail) -> bool:
+    """Whether an operator has entered the command's result, and its follow-up is failing."""
+    states = {each.state for each in command.follow_ups if each.ending == "succeeded"}
+    return command.history[-1].note.startswith("resolved as") and bool(states & {"retry-wait", "dead", "failed"})
 
 
 def _describe(rows: Sequence[CommandSummary]) -> str:

@@ -10,6 +10,7 @@ import json
 from collections.abc import Sequence
 
 from ....outbox.state.codec import ENQUEUE
+from ....outbox.state.on_end import OnEndInLane
 from ....outbox.state.record import CommandRecord
 from ....outbox.state.state import FollowUp
 from ....raft.core.entry import Entry, EntryKind
@@ -33,10 +34,10 @@ class OneFollowUp(Property):
         """The entry that created each follow-up, by id. It includes follow-ups that were lost in a restore."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
-        self._endings: dict[str, Entry] = {}
-        """The entry that created each follow-up in this incarnation, by id. Only from feature level 4."""
-        self._delivered: dict[tuple[str, str], int] = {}
-        """The index of the newest ending that took effect, by resource and lane."""
+        self._endings: dict[str, tuple[int, CommandRecord]] = {}
+        """The index and the command of each ending in this incarnation, by its follow-up's id. From feature level 4."""
+        self._delivered: dict[int | tuple[str, str], int] = {}
+        """The index of the newest ending that took effect, by its command's index, and by its resource and lane."""
 
     def incarnation_began(self, kept_index: int) -> None:
         self._replay, self._lanes, self._endings, self._delivered = None, {}, {}, {}
@@ -45,14 +46,22 @@ class OneFollowUp(Property):
         self._delivered = {}
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
-        """A target never gets an older ending after a newer one."""
+        """A target never gets an older ending after a newer one of its command or, with ``on_end_in_lane``, lane.
+
+        A redrive moves a follow-up behind those of the lane's other commands.
+        """
         for attempt in effects_of(call):
-            ending, lane = self._endings.get(attempt.operation_id), (call.resource, attempt.lane)
-            if ending is None or not attempt.lane:
+            if attempt.operation_id not in self._endings:
                 continue
-            if ending.index < self._delivered.get(lane, 0):
-                raise self.broken(f"{attempt.operation_id!r} took effect after a newer ending, in {text(call)}")
-            self._delivered[lane] = ending.index
+            index, command = self._endings[attempt.operation_id]
+            keys: list[int | tuple[str, str]] = [command.index]
+            in_lane = isinstance(self.ledger.world.on_end[command.resource, command.effect], OnEndInLane)
+            if in_lane and command.lane and attempt.operation_id not in self.ledger.redriven:
+                keys.append((command.resource, command.lane))
+            for key in keys:
+                if index < self._delivered.get(key, 0):
+                    raise self.broken(f"{attempt.operation_id!r} took effect after a newer ending, in {text(call)}")
+                self._delivered[key] = index
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
         if not self.ledger.world.on_end:
@@ -85,7 +94,7 @@ class OneFollowUp(Property):
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
             if machine.level >= 4:
-                self._endings[own[0].id] = entry
+                self._endings[own[0].id] = entry.index, operation
         if created:
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
 

@@ -119,13 +119,16 @@ class OutboxRules(Property):
         previous = replay.machine.tokens.get(getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
         revived = isinstance(made, Redrive) and any(_may_be_sent_again(each, replay) for each, _ in touched.values())
-        outdated = isinstance(made, Redrive) and _is_outdated(made.operation_id, replay)
+        unwanted = any(was.unwanted for _, was in touched.values())
+        refused = isinstance(made, Redrive) and (
+            _is_outdated(made.operation_id, replay) or (made.unless_cancelled and unwanted)
+        )
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
         if isinstance(made, Redrive):
-            self._redriven(entry, touched, replay, revived=revived, outdated=outdated)
+            self._redriven(entry, touched, replay, revived=revived, refused=refused)
         elif isinstance(made, Dispatch):
             self._dispatched(entry, made, touched, highest)
         elif isinstance(made, Outcome):
@@ -253,7 +256,7 @@ class OutboxRules(Property):
                     f"{_text(entry)}: {_told(operation, was)}, due at {operation.next_try_ns}, not {expected}"
                 )
 
-    def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool, outdated: bool) -> None:
+    def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool, refused: bool) -> None:
         for known, was in touched.values():
             then = was._replace(
                 state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
@@ -261,7 +264,7 @@ class OutboxRules(Property):
             # Reading a command from the archive gives a copy, which may be out of date. Look up the command's current
             # record.
             operation = replay.machine.commands.get(known.operation_id) or known
-            allowed = not outdated and (revived or was.state is CommandState.DEAD)
+            allowed = not refused and (revived or was.state is CommandState.DEAD)
             self._expect(entry, operation, was, then if allowed else was)
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
@@ -273,6 +276,7 @@ class OutboxRules(Property):
             current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
             then = was
             if isinstance(made, Cancel) and current:
+                operation = replay.machine.by_id.get(made.operation_id) or operation  # It may have left the archive.
                 then = _after_cancel(replay, entry, made, operation, was)
             elif isinstance(made, Discard) and was.state is CommandState.DEAD:
                 then = was._replace(state=CommandState.FAILED)
@@ -356,6 +360,8 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     doubtful = unwanted._replace(state=CommandState.IN_DOUBT)
     if was.state is CommandState.DISPATCHED:
         return doubtful if level >= 4 and was.token != made.token else unwanted
+    if level >= 5 and (was.state in ("in-doubt", "dead") or _may_be_sent_again(operation, replay)):
+        return unwanted
     if was.state not in _FREE:
         return unwanted if made.also_in_doubt and was.state is CommandState.IN_DOUBT else was
     if level >= 4 and made.absent:

@@ -89,8 +89,9 @@ class BoundedWait(Property):
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         """Allow for the time that other attempts cost: under a rate limit, and as probes of a target that may be down.
 
-        Nobody can tell a healthy command from a failing one of the same effect without trying both. So each other
-        command excuses one probe, but only the first time that it goes ahead.
+        Nobody can tell a healthy command from a failing one of the same effect without trying both. So for a first
+        attempt, each other command excuses one probe, the first time that it goes ahead. A retry must not starve behind
+        new commands. Its excuses are one probe of retries, and two more for each that had failed before it was due.
         """
         waits, leader = self._commands[call.resource], self.ledger.world.leader()
         for attempt in call.attempts:
@@ -103,10 +104,24 @@ class BoundedWait(Property):
             waits[name] -= len(call.attempts) * spec.dispatch.interval_ns
             for attempt in call.attempts[:1]:
                 own, other = commands.get(name), commands.get(attempt.operation_id)
-                tried = self._tried.setdefault(name, set())
-                if own and other and own.effect == other.effect and other.operation_id not in tried:
-                    tried.add(other.operation_id)
-                    waits[name] -= RETRY_PROBE_NS if own.error and other.error else PROBE_NS
+                if own and other and own.effect == other.effect:
+                    waits[name] -= self._excuse_ns(own, other)
+
+    def _excuse_ns(self, own: CommandRecord, other: CommandRecord) -> int:
+        tried = self._tried.setdefault(own.operation_id, set())
+        is_first_time = other.operation_id not in tried
+        if not own.error:
+            tried.add(other.operation_id)
+            return PROBE_NS * is_first_time
+        if not other.error:
+            return 0
+        if is_first_time and _failed_ns(other) <= max(own.next_try_ns, _failed_ns(own)):
+            tried.add(other.operation_id)
+            return 2 * RETRY_PROBE_NS
+        if own.operation_id in tried:
+            return 0
+        tried.add(own.operation_id)  # This stands for the one later retry that may go first.
+        return RETRY_PROBE_NS
 
     def _due_rows(self, leader: SimNode, names: list[str]) -> Iterator[str]:
         """The rows that the leader could run as soon as it has read them.
@@ -194,6 +209,10 @@ class HonestHealth(Property):
             blocks = first.state in (CommandState.DEAD, CommandState.IN_DOUBT) or first.next_try_ns > now_ns
             if blocks and behind and not queued and max(first.not_before_ns, behind[0].not_before_ns) <= now_ns:
                 yield f"{behind[0].operation_id!r} has waited behind {first.operation_id!r}"
+
+
+def _failed_ns(command: CommandRecord) -> int:
+    return next(row.time_ns for row in reversed(command.history) if row.state != CommandState.DISPATCHED)
 
 
 def _is_idle(leader: SimNode) -> bool:

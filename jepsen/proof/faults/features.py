@@ -18,6 +18,7 @@ from .kind import kind, lasting, number, one_of
 from .operators import BACKLOG, build_backlog, operate
 
 _STREAM = (number("which", 0, 999), number("pick", 0, 999))
+_PART = one_of("part", "effect", "lanes", "retry-after", "new-commands")
 RETRY_AFTER_S = 12.0
 STALL_NS = 25 * SECOND
 
@@ -96,11 +97,14 @@ def pipeline(stage: Stage, resource: OutsideResource, pick: int, scheduled: int,
     _stream(stage, stage.pipelining_client().submit, resource.name, pick, scheduled, for_ns)
 
 
-@kind("resource.partly-broken", *_STREAM, one_of("part", "effect", "lanes", "retry-after"), lasting(8000, 12_000))
+@kind("resource.partly-broken", *_STREAM, _PART, lasting(8000, 12_000))
 def partly_broken(stage: Stage, resource: OutsideResource, pick: int, part: str, for_ns: int) -> None:
-    """One effect fails, or the lanes of some customers do, or one lane is told to retry much later. Healing does not
-    end this fault, and a run repeats it once nothing else is wrong.
+    """One effect fails, or the lanes of some customers do, or one lane is told to retry much later, or new commands
+    keep failing. Healing does not end this fault, and a run repeats it once nothing else is wrong.
     """
+    if part == "new-commands":
+        _fail_new_commands(stage, resource, for_ns)
+        return
     world, random, send = stage.world, Random(pick), stage.pipelining_client().submit
     lanes = [f"{stage.new_id()}.{lane}" for lane in range(1 if part == "retry-after" else random.randint(2, 24))]
     effect = "refund" if part == "effect" else "credit"
@@ -114,6 +118,21 @@ def partly_broken(stage: Stage, resource: OutsideResource, pick: int, part: str,
 
     for fields in [*((effect, lane) for lane in lanes), *[("credit", "")] * 4]:
         world.later(random.randrange(for_ns // 4), submit, world.incarnation, *fields)
+
+
+def _fail_new_commands(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
+    """Commands arrive faster than probes are sent, and fail. The first ones would succeed after two seconds."""
+    world, send, incarnation = stage.world, stage.pipelining_client().submit, stage.world.incarnation
+
+    def submit() -> None:
+        if incarnation == world.incarnation:
+            _submit(stage, send, resource.name, "refund", lane := f"{stage.new_id()}.export")
+            resource.inner.broken[lane] = 0.0
+            world.later(2 * SECOND if world.now_ns < early_ns else for_ns, resource.inner.broken.pop, lane, None)
+
+    early_ns = world.now_ns + 100 * MILLISECOND
+    for after_ns in (*range(0, 300 * MILLISECOND, 50 * MILLISECOND), *range(400 * MILLISECOND, for_ns, SECOND // 3)):
+        world.later(after_ns, submit)
 
 
 def stall(stage: Stage, where: str) -> None:

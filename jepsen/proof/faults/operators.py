@@ -9,6 +9,7 @@ from random import Random
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.requests import Wait
 from ....outbox.resource import Guarantee
+from ....outbox.state.codec import Command
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import FINAL
 from ....outbox.state.state import EVENTS_KEPT
@@ -205,6 +206,18 @@ def _prepare(stage: Stage, name: str, down_s: int, recover: Callable[[World], Re
     stage.disaster = Disaster(name, down_s * SECOND, recover)
 
 
+def _pass_a_command(stage: Stage, leader: SimNode, resource: OutsideResource) -> None:
+    """After the backup, a command dies and its lane goes on. After the restore, that command would succeed."""
+    lane, due_ns = stage.new_id(), leader.loop.cluster_time_ns() + 1500 * MILLISECOND
+    send = stage.pipelining_client().submit
+    resource.inner.broken["refund"] = 0.0
+    stage.world.later(10 * SECOND, resource.inner.broken.pop, "refund", None)
+    for effect in ("refund", "credit"):
+        command = Command(f"{lane}.{effect}", resource.name, effect, lane, b"{}", due_ns)
+        stage.world.submitted[command.operation_id] = command
+        send(command)
+
+
 @kind("cluster.restore", *BACKLOG, number("after_ms", 20, 1000), _DOWN)
 def restore(
     stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, after_ms: int, down_s: int
@@ -213,6 +226,8 @@ def restore(
     backup.
     """
     build_backlog(stage, leader, resource, count, pick)
+    if resource.spec.queryable:
+        _pass_a_command(stage, leader, resource)
     saved = partial(_prepare, stage, "cluster.restore", down_s)
     stage.later(after_ms * MILLISECOND, save_backup, stage, leader.name, saved)
     return False

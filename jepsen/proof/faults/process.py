@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ....base.units import MILLISECOND, SECOND
 from ...sim.node import SimNode
 from ..stage import Stage
@@ -49,6 +51,24 @@ def pause_in_effect(stage: Stage, for_ns: int) -> bool:
 def kill_in_effect(stage: Stage, for_ns: int) -> bool:
     """Kill the leader after it starts an effect and before it logs the outcome."""
     return stage.when_effect_in_flight("process.kill-in-effect", lambda name: stage.end(name, for_ns, stage.world.kill))
+
+
+@kind("process.kill-again", lasting(20, 500))
+def kill_again(stage: Stage, for_ns: int) -> bool:
+    """Kill three leaders in a row while they execute, as a command does that exhausts their memory."""
+
+    def kill(left: int, name: str) -> None:
+        stage.end(name, for_ns, stage.world.kill)
+        if left:
+            await_leader(left - 1)
+
+    def await_leader(left: int) -> None:
+        if stage.world.leader() is None:
+            stage.later(5 * MILLISECOND, await_leader, left)
+        else:
+            stage.when_effect_in_flight("process.kill-again", partial(kill, left))
+
+    return stage.when_effect_in_flight("process.kill-again", partial(kill, 2))
 
 
 @kind("process.slow", target_node("leader", "any"), number("cost_us", 20, 3000), lasting(500, 8000))

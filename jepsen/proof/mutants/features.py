@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from ....api.handlers.commands import CommandCalls
+from ....outbox.dispatch.choosing import interruptions
 from ....outbox.dispatch.choosing.breaker import Breakers
 from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.dispatch.deadlines import Deadlines
@@ -9,6 +11,7 @@ from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.dispatch.health import HealthTracker
 from ....outbox.dispatch.resource_session import ResourceSession
 from ....outbox.service.admission import Admission
+from ....outbox.state import operator_requests
 from ....runtime.sources.relay import Relay
 from ....runtime.sources.window import Window
 from ....transport.client.engine import Engine
@@ -59,6 +62,17 @@ MUTANTS = (
     ),
     _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"),
     _mutant("a cancelled command expires", Deadlines.pump, "not_before_ns > cleared_ns", "index < 0"),
+    _mutant("retries starve behind new commands", Breakers._pause, "if after_retry:", "if True:"),
+    _mutant("interrupted commands stay together", interruptions.runs_apart, "command.lost_attempts + ", ""),
+    _mutant(
+        "an ended command drops its cancel request", operator_requests.apply_cancel, "in TERMINAL and", "in () and"
+    ),
+    _mutant(
+        "a redrive of many overrides a cancel request",
+        operator_requests.apply_redrive,
+        "redrive.unless_cancelled and",
+        "False and",
+    )._replace(also=((CommandCalls.redrive, "if request.unless_cancelled and", "if False and"),)),
     _mutant("two commands of a lane run side by side", DispatchQueue.take, " or self._one_per_lane", ""),
     _mutant(
         "health hides a blocked lane",

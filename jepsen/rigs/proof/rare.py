@@ -21,6 +21,7 @@ _SLOW_LINKS = {"delay_spread_us": 60_000}
 _RATED: Parameters = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
 _ON_END: Parameters = {"on_end": 1, "level": 3, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
 _ENDINGS = Focus("operator.backlog", _ON_END)
+_NEWEST_ENDINGS = Focus("operator.backlog", {**_ON_END, "level": 5})
 _RESTORES = Focus("cluster.restore operator.backlog", _ON_END)
 _RESTARTS = Focus("operator.backlog process.kill", {**_ON_END, "snapshot_entries": 8})
 
@@ -143,6 +144,7 @@ RARE = {
     "a dead letter that stays dead ends again": _RESTORES,
     "all endings of a command have one id": _ENDINGS,
     "the last ending has no lane": _ENDINGS,
+    "on_end_in_lane is ignored": _NEWEST_ENDINGS,
     "the newest follow-up goes first": _ENDINGS,
     "waiting follow-ups are not in a snapshot": _RESTARTS,
     # Features that meet
@@ -159,6 +161,10 @@ RARE = {
     "cancellations wait behind other rows": _features("clients.rows", 4),
     "a cancellation is deleted without its command's row": _features("clients.rows", 4),
     "a cancelled command expires": _features("clients.rows", 4),
+    "retries starve behind new commands": _features("resource.partly-broken", 1),
+    "interrupted commands stay together": _features("process.kill-again", resources="keyed", think_ms=100),
+    "an ended command drops its cancel request": _NEWEST_ENDINGS,
+    "a redrive of many overrides a cancel request": _NEWEST_ENDINGS,
     "two commands of a lane run side by side": _features("clients.rows", one_per_lane=1, resources="keyed"),
     "health hides a blocked lane": _features("process.kill-in-effect", 5, resources="naked", think_ms=300),
     "health hides an undefined effect": _features("clients.burst", 0, lacking="nodes"),

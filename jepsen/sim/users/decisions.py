@@ -62,7 +62,8 @@ class Decisions:
             return
         if leader.machine.level >= 3 and (failed := recent_failures(leader)) and self._random() < 0.25:
             operation_id = failed[int(self._random() * len(failed))].operation_id
-            self.client.call("command.redrive", id=operation_id, timeout_s=3.0, note="repaired")
+            method, parameters = self._redrive_or_cancel()
+            self.client.call(method, id=operation_id, timeout_s=3.0, **parameters)
             return
         operations = [each for each in leader.machine.in_order[-60:] if each.state not in FINAL]
         if not operations:
@@ -89,13 +90,19 @@ class Decisions:
                 # Leave the command alone. The previous incarnation redrove it, and that call to the resource is still
                 # in flight.
                 return None
-            return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else ("command.redrive", {"note": "again"})
+            return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else self._redrive_or_cancel()
         if operation.state is CommandState.IN_DOUBT:
             settled = self._no_attempt_can_arrive(leader, operation)
             return ("command.resolve", {"as": "failed", "note": "looked"}) if settled else None
         if drawn < cancels:
             return "command.cancel", {"note": "no longer wanted"}
         return ("command.retry", {"note": "now"}) if operation.state is CommandState.RETRY_WAIT else None
+
+    def _redrive_or_cancel(self) -> Request:
+        drawn = self._random()
+        if drawn < 0.25:
+            return "command.cancel", {"note": "too late"}
+        return "command.redrive", {"note": "again", "unless_cancelled": drawn < 0.7}
 
     def _no_attempt_can_arrive(self, leader: SimNode, operation: CommandRecord) -> bool:
         resource = self._world.resources.get(operation.resource)

@@ -13,7 +13,7 @@ from ....base.logs import get_logger
 from ....base.token import FencingToken
 from ....raft.core.entry import new_tuple
 from ...resource import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
-from ...state.codec import TIME_NS_MAX, OutcomeRow
+from ...state.codec import OMITTED_RESULT, TIME_NS_MAX, OutcomeRow
 from ...state.record import CommandRecord
 from ...state.uncertainty import Doubt
 
@@ -113,7 +113,7 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
                 raise TypeError(f"resource {resource!r} returned {outcome!r:.200} for an attempt")
             if len(outcome.result) > RESULT_BYTES_MAX:
                 _LOG.warning("result_too_large", resource=resource, bytes=len(outcome.result))
-                outcome = outcome._replace(result=b"null")
+                outcome = outcome._replace(result=OMITTED_RESULT)
         fitting.append(outcome)
     return fitting
 
@@ -134,7 +134,7 @@ def checked_answer(resource: str, answer: object) -> Answered:
     found, result = fields
     if not isinstance(answer, Answered) or not isinstance(found, Found) or type(result) is not bytes:
         raise TypeError(f"resource {resource!r} answered a query with {answer!r:.200}")
-    return answer if len(answer.result) <= RESULT_BYTES_MAX else answer._replace(result=b"null")
+    return answer if len(answer.result) <= RESULT_BYTES_MAX else answer._replace(result=OMITTED_RESULT)
 
 
 def checked_fence(resource: str, fence: Any) -> Fence | None:

@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import NamedTuple
 
+from msgspec import UNSET
+
 from ...state.codec import TIME_NS_MAX
 from ...state.command_state import CommandState
 from ...state.record import TERMINAL, CommandRecord
@@ -265,7 +267,8 @@ class DispatchQueue:
             head = lane[0]
             reason = "expired" if head.state in (_COMMITTED, _RETRY_WAIT) else head.state.value
         waiting = len(lane) - (bool(lane) and lane[0] is head)
-        return BlockedLane(name, reason, head.operation_id, head.effect, head.attempt, head.error, waiting)
+        unwanted = bool(head.cancel_ns) or UNSET
+        return BlockedLane(name, reason, head.operation_id, head.effect, head.attempt, head.error, waiting, unwanted)
 
     # -- taking -----------------------------------------------------------------------------------
 
@@ -349,6 +352,10 @@ class DispatchQueue:
             return 0, 0
         placed_ns = head.submitted_ns if head.lane_position == head.index else head.history[-1].time_ns
         return max(placed_ns, head.not_before_ns), head.lane_position
+
+    def waiting_in(self, lane: str) -> Iterable[CommandRecord]:
+        """The lane's commands that are not taken, including those that have ended while they waited."""
+        return self._lanes.get(lane, ())
 
     def is_taken(self, command: CommandRecord) -> bool:
         return command in self._taken

@@ -13,6 +13,7 @@ from ....base.forks import reset_signals_in_children
 from ....base.logs import get_logger
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.resource import Found, Guarantee
+from ....outbox.state.codec import OMITTED_RESULT
 from ....resources.common.handlers import TIMEOUT_NS
 from ....resources.python.runner import HandlerRunner, Leader
 from ....resources.service import protocol
@@ -147,8 +148,8 @@ class CallHandler:
                 lookup = await runner.query(leader, job.attempt, job.timeout_s)
             except ResourceUnavailable as error:
                 return Reply(outcome="not_attempted", error=explained(error))
-            result = msgspec.Raw(lookup.result or b"null")
-            return Reply(outcome=_FINDINGS[lookup.found], result=result, error=lookup.error)
+            result, omitted = msgspec.Raw(lookup.result or b"null"), lookup.result == OMITTED_RESULT
+            return Reply(outcome=_FINDINGS[lookup.found], result=result, result_omitted=omitted, error=lookup.error)
         (verdict,) = await execute_all(runner, leader, [job])
         return Reply(**msgspec.structs.asdict(verdict))
 

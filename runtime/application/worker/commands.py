@@ -13,6 +13,7 @@ import msgspec
 from ....base.errors import FenceError, FencepostError
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
+from ....outbox.state.codec import OMITTED_RESULT
 from ....resources.common.outcomes import waits
 from ....resources.python.call import Call, StartBy
 from ....resources.python.runner import HandlerRunner, Leader
@@ -91,6 +92,8 @@ async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | 
     except FencepostError as error:  # The handler's database cannot be used, and nothing was applied.
         outcome = waits(explained(error))
     if outcome.status is AttemptStatus.SUCCEEDED:
-        return Verdict(outcome="done", result=msgspec.Raw(outcome.result))
+        return Verdict(
+            outcome="done", result=msgspec.Raw(outcome.result), result_omitted=outcome.result == OMITTED_RESULT
+        )
     error_text, after_s = storable(outcome.error), protocol.seconds_of(outcome.pause_ns)
     return Verdict(outcome=_OUTCOMES[outcome.status], error=error_text, after_s=after_s, final=outcome.final)

@@ -125,7 +125,11 @@ function list(cluster, rows) {
       "Id.wide": (row) => h("div.choice", box(`Select ${row.id}`, [row]),
         h("div", commandLink(row.id), row.follows && h("small", "Follow-up of ", commandLink(row.follows)),
           row.error && h("small", shorten(row.error)))),
-      State: (row) => [stateBadge(row), row.scheduled && h("small", "scheduled for ", time(row.not_before_ns))],
+      State: (row) => [
+        stateBadge(row),
+        row.scheduled && h("small", "scheduled for ", time(row.not_before_ns)),
+        Boolean(row.cancel_asked_ns) && row.state !== "cancelled" && h("small", "cancel requested"),
+      ],
       "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
       Submitted: (row) => time(row.submitted_ns),
       Lane: (row) => code(row.lane),

@@ -41,12 +41,13 @@ const note = (label = "Note (optional)", required = false) =>
 const choice = (label, attributes) => h("label.choice", h("input", attributes), label);
 const decide = async (id, verb, body) => post(`commands/${segment(id)}/${verb}`, body);
 
-export function commandActions(cluster, { id, state, redrivable, may_have_been_applied: unsure }) {
+export function commandActions(cluster, command) {
+  const { id, state, redrivable, may_have_been_applied: unsure, cancel_asked_ns: unwanted } = command;
   const dead = state === "dead";
   const button = ({ label, verb, consequence, ...more }) => action(cluster, {
     label: `${label} command`,
     question: [`${label} `, code(id), "?"],
-    consequence,
+    consequence: verb === "redrive" && unwanted ? `This overrides a request to cancel it. ${consequence}` : consequence,
     fields: more.fields ?? (() => [
       verb === "redrive"
         && choice("I checked that no earlier attempt took effect", { type: "checkbox", name: "not_applied" }),
@@ -74,7 +75,9 @@ export function commandActions(cluster, { id, state, redrivable, may_have_been_a
 /** One button for each decision that fits some of the rows. Resolving is left out: each command needs its own check. */
 export function bulkActions(cluster, rows, onDecided) {
   return DECISIONS.map(({ label, verb, states, consequence }) => {
-    const fitting = rows.filter((row) => states.includes(row.state)).sort((a, b) => a.index - b.index);
+    const guard = verb === "redrive" && { unless_cancelled: true };
+    const fits = (row) => states.includes(row.state) && !(guard && row.cancel_asked_ns);
+    const fitting = rows.filter(fits).sort((a, b) => a.index - b.index);
     // Oldest first keeps the order of a lane. But cancelling the head of a lane would start the command behind it.
     if (verb === "cancel") fitting.reverse();
     return fitting.length > 0 && action(cluster, {
@@ -82,7 +85,7 @@ export function bulkActions(cluster, rows, onDecided) {
       question: `${label} ${plural(fitting.length, "command")}?`,
       consequence: `For each of them: ${consequence}`,
       fields: note,
-      send: (values, progress) => decideEach(fitting, verb, values, progress, onDecided),
+      send: (values, progress) => decideEach(fitting, verb, { ...values, ...guard }, progress, onDecided),
       done: ({ decided }) => `${label}: done for ${count(decided)} of ${plural(fitting.length, "command")}.`,
       caveats: ({ problems, skipped, unchanged }) => [
         ...unchanged ? [`${count(unchanged)} had no backoff to skip.`] : [],

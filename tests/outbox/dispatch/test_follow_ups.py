@@ -9,6 +9,7 @@ from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.outbox.dispatch.follow_ups import FollowUps
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.state.on_end import OnEndInLane
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from ...world import ResourceSpec, World
@@ -164,3 +165,15 @@ def test_follow_up_is_not_shown_as_redrivable_once_a_newer_ending_is_delivered()
         world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
         assert "newer ending" in str(world.error(leader, "command.redrive", id=link["id"]))
         assert not world.reply(leader, "command.get", id=link["id"])["redrivable"]
+
+
+def test_resource_with_on_end_in_lane_waits_for_level_5():
+    with shop(on_end={("ledger", "credit"): OnEndInLane(*TARGET)}) as world:
+        leader = world.leader()
+        world.done(leader, "a", lane="ada", wait=Wait.COMMITTED)
+        world.advance(1)
+        assert "feature level 5" in world.reply(leader, "command.get", id="a")["waiting_reason"]
+        assert leader.machine.on_end == ON_END, "older nodes could not read the setting"
+        world.reply(leader, "cluster.upgrade")
+        world.until(lambda: delivered(world, leader))
+        assert [each.lane for each in world.specs[1].store.operations] == ["on-end-ledger:ada"]

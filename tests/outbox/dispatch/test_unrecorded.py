@@ -262,3 +262,48 @@ def test_after_a_failover_only_commands_that_could_start_may_have_been_applied()
         assert [name for name in names if world.reply(new, "command.get", id=name)["may_have_been_applied"]] == ["due"]
         did = [world.reply(new, "command.cancel", id=name)["did"] for name in reversed(names)]
         assert did == ["cancelled", "cancelled", "requested"]
+
+
+def lose_a_rejection(world):
+    """Recover from a state in which a lane waits. Its withdrawal was then rejected, and its other commands applied."""
+    old = world.lead("n1")
+    world.reply(old, "resource.pause", name="ledger")
+    world.done(old, "opening", "withdrawal", "deposit", lane="ada", wait=Wait.COMMITTED)
+    return lose_the_next_seconds(world, lambda: world.reply(old, "resource.resume", name="ledger"))
+
+
+def bank(guarantee=Guarantee.FENCED):
+    def credit(attempt):
+        if attempt.operation_id == "withdrawal" and "deposit" not in executed(world):
+            raise Permanent("no funds")
+        return b"1"
+
+    world = World(ResourceSpec(effects={"credit": credit}, guarantee=guarantee, queryable=True))
+    return world
+
+
+@pytest.mark.parametrize("guarantee", Guarantee)
+def test_command_that_its_lane_has_passed_is_not_executed_after_a_restore(guarantee):
+    with bank(guarantee) as world:
+        new = lose_a_rejection(world)
+        world.reply(new, "resource.resume", name="ledger")
+        world.done(new, "later", lane="ada")
+        states = [new.record(name).state for name in ("opening", "withdrawal", "deposit")]
+        assert (states, executed(world)) == (["succeeded", "dead", "succeeded"], ["opening", "deposit", "later"])
+        assert "a later command of its lane" in new.record("withdrawal").error
+        world.reply(new, "command.redrive", id="withdrawal")
+        world.until(lambda: executed(world)[-1] == "withdrawal")
+
+
+def test_restored_lane_waits_alone_while_its_queries_fail():
+    with bank() as world:
+        new = lose_a_rejection(world)
+        new.resource.query_fails = TimeoutError()
+        world.reply(new, "resource.resume", name="ledger")
+        world.done(new, "other", lane="bob")
+        world.advance(7)
+        assert (new.resource.batches, len(new.resource.asked)) == ([["other"]], 2)
+        assert "before the restore" in world.reply(new, "command.get", id="deposit")["explanation"]
+        new.resource.query_fails = None
+        world.settle()
+        assert new.record("withdrawal").state == "dead"

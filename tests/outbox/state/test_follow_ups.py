@@ -11,7 +11,7 @@ from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.outbox.state.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
 from fencepost.outbox.state.follow_ups import find_command, follow_ups_of, origin_of
 from fencepost.outbox.state.machine import OutboxMachine
-from fencepost.outbox.state.on_end import ENDINGS
+from fencepost.outbox.state.on_end import ENDINGS, OnEndInLane
 from fencepost.outbox.state.transitions import AttemptVerdict, Finding
 
 from .script import RESOURCE, Script
@@ -241,3 +241,36 @@ def test_links_between_delivered_follow_ups_do_not_pile_up():
         for each in enqueue(script):
             deliver(script, each, AttemptVerdict.SUCCEEDED)
     assert len(script.machine.newer_endings) == 1
+
+
+IN_LANE = Definitions(1, [], [(RESOURCE, "credit", OnEndInLane("shop", "settle"))])
+
+
+def test_follow_ups_of_one_lane_share_a_lane_also_after_a_snapshot():
+    script = script_with(level=5)
+    script.write(IN_LANE)
+    script.machine.restore(script.machine.snapshot())
+    for number, lane in enumerate(("ada", "ada", "bob", "", "x" * codec.LANE_BYTES_MAX)):
+        script.succeed(script.submit(f"c{number}", lane=lane), 1)
+    *lanes, hashed = [each.lane for each in enqueue(script)]
+    assert (lanes, len(hashed)) == (["on-end-ledger:ada", "on-end-ledger:ada", "on-end-ledger:bob", ""], 39)
+
+
+def test_endings_of_one_command_stay_in_one_lane_if_the_setting_changes():
+    script = script_with(level=5)
+    script.dispatch((command := script.submit("a", lane="ada"), 1))
+    script.outcome(command, 1, AttemptVerdict.IN_DOUBT)
+    script.write(IN_LANE)
+    script.succeed(command, 1)
+    assert [each.lane for each in enqueue(script)] == ["on-end-a", "on-end-a"]
+
+
+@pytest.mark.parametrize(
+    ("level", "result", "omitted"),
+    [(5, codec.OMITTED_RESULT, ["result"]), (5, b"null", None), (4, codec.OMITTED_RESULT, None)],
+)
+def test_result_that_was_not_kept_is_named_from_level_5(level, result, omitted):
+    script = script_with(level=level)
+    end(script, result=result)
+    payload = json.loads(enqueue(script)[0].payload)
+    assert (payload["request"], payload["result"], payload.get("omitted")) == ({}, None, omitted)

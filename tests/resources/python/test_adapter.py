@@ -16,6 +16,7 @@ import pytest
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.outbox.handlers import EffectContext, Permanent, Retryable
 from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 
 from ..subjects import attempt_of, token
@@ -103,7 +104,7 @@ async def test_the_context_names_the_attempt(open_python: Open) -> None:
 @pytest.mark.parametrize("result", [object(), float("nan"), "x" * 100_000], ids=["object", "nan", "large"])
 async def test_a_result_that_cannot_be_stored_does_not_undo_the_effect(open_python: Open, result: Any) -> None:
     outcome = await run(await open_python(lambda context, payload: result))
-    assert (outcome.status, outcome.result) == (AttemptStatus.SUCCEEDED, b"null")
+    assert (outcome.status, outcome.result) == (AttemptStatus.SUCCEEDED, OMITTED_RESULT)
 
 
 # -- what exceptions mean -------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.base.token import FencingToken
 from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.redis.adapter import RedisResource
 from fencepost.resources.redis.effect import RedisEffect
 from fencepost.resources.redis.settings import Settings
@@ -318,7 +319,7 @@ async def test_the_result_of_an_effect_is_the_replies_of_its_redis_commands(redi
 async def test_an_oversized_result_is_dropped_and_the_effect_stays(redis: RedisServer) -> None:
     redis.call("SET", "big", "x" * 70_000)
     (outcome,) = await run(redis, {"credit": [["GETSET", "big", "small"]]}, attempt("a"))
-    assert (outcome.status, outcome.result) == (SUCCEEDED, b"null")
+    assert (outcome.status, outcome.result) == (SUCCEEDED, OMITTED_RESULT)
     assert redis.call("GET", "big") == "small"
 
 

@@ -1,12 +1,17 @@
 """Follow-ups of the effects of an embedded outbox. These run on virtual time."""
 
 import asyncio
+from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
 
-from fencepost import ConfigurationError, Ending, OnEnd, Outbox, Permanent
+from fencepost import Client, ConfigurationError, Ending, Node, OnEnd, Outbox, Permanent, Retry
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.runtime.config.cluster_files import client_address
 from fencepost.testing import Cluster, simulate
+
+from ...waiting import eventually_async
 
 
 def test_follow_up_handler_is_told_how_each_command_ended():
@@ -74,3 +79,48 @@ def test_a_wrong_on_end_is_refused_before_the_node_starts(on_end, message):
     with pytest.raises(ConfigurationError) as raised:
         simulate(main())
     assert message in " ".join((raised.value.message, *raised.value.tried))
+
+
+@pytest.mark.slow
+async def test_follow_ups_of_a_lane_wait_for_a_corrected_result_and_name_a_dropped_one(tmp_path):
+    outbox, endings = Outbox(), []
+    outbox.handlers("provider", guarantee="naked", allow_duplicates=True)
+    outbox.handlers("shop", guarantee="keyed")
+
+    @outbox.effect(resource="shop", retry=Retry(backoff_s=3600, backoff_max_s=3600))
+    def record(context, ending: Ending[str, str]) -> None:
+        endings.append((ending.request, ending.result, ending.omitted))
+
+    @outbox.effect(resource="provider", on_end=OnEnd("shop", "record", ("succeeded",)), on_end_in_lane=True)
+    def change(context, plan: str) -> str:
+        if plan == "gold":
+            raise OSError("no answer")
+        return "x" * 70_000
+
+    with ExitStack() as stack:
+        [address] = free_peer_addresses(["a"], reserved=stack).values()
+        node = Node.single(tmp_path, outbox=outbox, address=address, http=False)
+        async with node, Client([client_address(address)]) as client:
+
+            async def reaches(name, state):
+                async def look():
+                    return (await client.get(name)).state == state
+
+                await eventually_async(look, what=f"{name} is {state}")
+
+            for plan in ("gold", "free"):
+                await outbox.submit(change, plan, id=plan, lane="ada")
+            await reaches("gold", "in-doubt")
+            await client.resolve("gold", "done", note="looked", result="7")
+            [link] = (await client.get("gold")).follow_ups
+            await reaches(link.id, "retry-wait")
+            await reaches("free", "succeeded")
+            await client.resolve("gold", "done", note="a typo", result='"7"')
+            await client.retry(link.id)
+            await eventually_async(lambda: len(endings) == 2)
+    assert endings == [("gold", "7", ()), ("free", None, ("result",))]
+
+
+def test_on_end_in_lane_needs_on_end():
+    with pytest.raises(ConfigurationError, match="needs on_end"):
+        Outbox().declare("charge", resource="bank", payload=int, on_end_in_lane=True)

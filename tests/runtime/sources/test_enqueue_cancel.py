@@ -523,3 +523,17 @@ async def test_cancellations_win_although_their_commands_became_due_while_nobody
         async with cluster.client() as shop.client:
             assert await states(shop, "logged-00", "logged-48", "row-00", "row-48") == ["cancelled"] * 4
     assert sorted(shop.execute("SELECT id FROM books").fetchall()) == kept
+
+
+@only_sqlite
+@pytest.mark.parametrize("others", [0, 30], ids=["in memory", "archived"])
+async def test_failed_command_keeps_its_cancellation(shop, others):
+    shop.execute("CREATE TABLE books(id text CHECK (id <> 'rejected'))")
+    async with shop.node(BOOKS.format(keys=shop.keys)):
+        for name in ("rejected", *map(str, range(others))):
+            await shop.client.submit(Command(name, "books", "charge"))
+        with transaction(shop) as connection:
+            enqueue_cancel(connection, "rejected")
+        await emptied(shop)
+        shown = await shop.client.ask(GetCommand("rejected"))
+        assert (shown.state, bool(shown.cancel_asked_ns)) == ("failed", True)

@@ -14,6 +14,7 @@ import pytest
 from fencepost import ConfigurationError, EffectContext, Outbox, Permanent, ResourceUnavailable, StaleLeader
 from fencepost.base.errors import Outcome
 from fencepost.outbox.resource import AttemptStatus, FenceMode, Found
+from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
@@ -301,7 +302,7 @@ async def test_a_result_that_cannot_be_stored_becomes_null(bank):
         return object()
 
     resource = await bank.resource(script)
-    assert [(await outcome_of(resource, attempt("a"))).result for _ in range(2)] == [b"null", b"null"]
+    assert [(await outcome_of(resource, attempt("a"))).result for _ in range(2)] == [OMITTED_RESULT, OMITTED_RESULT]
     assert bank.payments() == ["a"]
 
 

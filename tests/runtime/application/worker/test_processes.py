@@ -244,3 +244,39 @@ async def test_a_worker_written_in_node_js_executes_commands(tmp_path: Path, mon
             monkeypatch.undo()
         async with leader(worker.url, effects=effects, secrets=["an-older-shared-secret"]) as unsigned:
             assert (await execute(unsigned, {"cents": 5}, "e", effect="charge")).status is AttemptStatus.NOT_ATTEMPTED
+
+
+async def test_command_that_kills_its_worker_ends_alone(tmp_path: Path) -> None:
+    # The sound commands take longer than the killer, so they can finish only without it.
+    (tmp_path / "effects.py").write_text("""
+import os, time, fencepost
+
+outbox = fencepost.Outbox()
+outbox.handlers("shop", guarantee="keyed")
+
+@outbox.effect("charge", resource="shop", payload=dict)
+def charge(context, order):
+    time.sleep(0.5 if context.operation_id == "huge" else 2)
+    if context.operation_id == "huge":
+        os._exit(1)
+""")
+    (tmp_path / "node-secret").write_text(SECRET)
+    worker = WorkerProcess(tmp_path)
+    definitions = DEFINITIONS.format(url=worker.url).replace("max_attempts = 1", "max_attempts = 4")
+    definitions = definitions.replace('"naked"\nallow_duplicates = true', '"keyed"')
+    async with worker, LocalCluster(tmp_path / "cluster", nodes=["n1"], definitions=definitions) as cluster:
+        cluster.start()
+        await cluster.ready()
+        async with cluster.client(timeout_s=60) as client:
+            states = dict.fromkeys(("a", "b", "huge"), "")
+            for name in states:
+                await client.submit(Command(name, "shop", "charge", "", {}), wait=Wait.COMMITTED)
+
+            async def all_ended() -> bool:
+                if worker.process.poll() is not None:
+                    await worker.start()
+                states.update({name: (await client.get(name)).state for name in states})
+                return set(states.values()) <= {"succeeded", "in-doubt"}
+
+            await eventually_async(all_ended, within_s=120)
+    assert states == {"a": "succeeded", "b": "succeeded", "huge": "in-doubt"}

@@ -26,6 +26,7 @@ from fencepost import (
 from fencepost.base.errors import Outcome
 from fencepost.base.times import FOREVER_NS
 from fencepost.outbox.resource import QUERY_FAILED, AttemptStatus, AttemptWithMetadata, Found
+from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
 from fencepost.resources.service.protocol import REPLY_BYTES_MAX
@@ -68,7 +69,7 @@ async def test_context_and_metadata_reach_the_handler() -> None:
         (b"null", b"null"),
         (b"\xff\x00", b"[255,0]"),
         (b"", b"[]"),
-        (b'"%s"' % (b"x" * 70_000), b"null"),
+        (b'"%s"' % (b"x" * 70_000), OMITTED_RESULT),
     ],
     ids=["exact numbers", "null", "bytes", "empty", "result too large"],
 )

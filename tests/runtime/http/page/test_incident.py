@@ -10,6 +10,8 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import expect
 
+from fencepost import WrongState
+
 from .site import MARKUP, running_site, shows, sign_in, visit
 
 pytestmark = [pytest.mark.endure, pytest.mark.asyncio(loop_scope="module")]
@@ -130,6 +132,22 @@ async def test_a_bulk_action_covers_all_pages_and_reports_refusals(page, site):
     await confirm(page, "Discard 2 commands")
     await shows(page, re.compile("done for 1 of 2.*letter-1.*only a dead letter"), "dialog")
     await site.reaches("letter-2", "failed")
+
+
+async def test_bulk_redrive_leaves_out_a_command_whose_cancellation_was_requested(page, site):
+    for name in ("payout-1", "payout-2"):
+        await site.mail(name, "dead")
+    with pytest.raises(WrongState):
+        await site.client.cancel("payout-1")
+    await visit(page, site, "commands", search="payout-")
+    await shows(page, "cancel requested")
+    await page.get_by_label("Select this page").check()
+    await confirm(page, "Redrive 1 command")
+    await shows(page, "done for 1 of 1", "#toast")
+    assert (await command(site, "payout-1"))["cancel_asked_ns"]
+    await site.reaches("payout-2", "dead")
+    for name in ("payout-1", "payout-2"):
+        await site.client.discard(name)
 
 
 async def test_a_failed_command_can_be_sent_again_from_the_page(page, site):

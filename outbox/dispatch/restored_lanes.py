@@ -1,0 +1,100 @@
+"""Keeps the order of lanes after a restore, at resources that can be queried.
+
+The earlier incarnation may have given up a command and gone on with its lane. A resource remembers only successes, so
+it would now apply that command, after the later ones. Before a lane starts again, the leader therefore asks about its
+inherited commands, from the last to the first. One that lies before an applied command, and is not known to be applied
+itself, was *passed*. It is not executed, but goes in doubt.
+
+Nothing here is replicated. The commands behind a passed one wait for it, so the next leader finds the same evidence.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+
+from ...base.token import FencingToken
+from ...base.units import SECOND
+from ..resource import Answered, Found
+from ..state.command_state import CommandState
+from ..state.record import CommandRecord
+from ..state.uncertainty import UNRECORDED, incarnation_start
+from .choosing.queue import DispatchQueue
+from .context import EffectsContext
+from .in_doubt import ASK_AGAIN_S, InDoubtResolver
+
+
+@dataclass(slots=True)
+class _Lane:
+    held: list[CommandRecord]
+    """The commands that were taken from the queue. The lane stays busy until they are released."""
+    unasked: list[CommandRecord]
+    has_moved_on: bool = False
+    """Whether a command behind all of ``unasked`` was applied."""
+    failed_ns: int = 0
+
+
+class RestoredLanes:
+    """Makes one query at a time. A lane whose query fails waits, and the others go on."""
+
+    def __init__(
+        self, context: EffectsContext, token: FencingToken, queue: DispatchQueue, resolver: InDoubtResolver
+    ) -> None:
+        self._loop, self._queue, self._resolver = context.node_loop, queue, resolver
+        self._start = incarnation_start(context.machine, *token, self._loop.cluster_time_ns())
+        self._lanes: dict[str, _Lane | None] = {}
+        """The lanes that had inherited commands. None stands for one that needs no more queries."""
+        self._to_ask, self._to_repeat = deque[_Lane](), deque[_Lane]()
+        self._asking = False
+        self.passed: set[int] = set()
+        """The lane positions of the passed commands. A redrive gives a command a new position."""
+
+    def holds(self, lane: str) -> bool:
+        return self._lanes.get(lane) is not None
+
+    def admit(self, commands: list[CommandRecord]) -> list[CommandRecord]:
+        """Of the commands that were taken from the queue, return those that may start, and hold the others."""
+        for name in [each.lane for each in commands if each.lane and self._is_inherited(each)]:
+            if name not in self._lanes:
+                held = [each for each in commands if each.lane == name]
+                lane = _Lane(held, list(filter(self._is_inherited, (*held, *self._queue.waiting_in(name)))))
+                self._lanes[name] = None
+                if len(lane.unasked) > 1:
+                    self._lanes[name] = lane
+                    self._to_ask.append(lane)
+        return [each for each in commands if not self.holds(each.lane)]
+
+    def _is_inherited(self, command: CommandRecord) -> bool:
+        """Whether the command was due before the restore. One from a source's kept rows has only its mark to show."""
+        in_backup = command.term < self._start.term and command.not_before_ns <= self._start.time_ns
+        return in_backup or any(row.note == UNRECORDED for row in command.rows)
+
+    def pump(self) -> None:
+        if self._to_repeat and self._to_repeat[0].failed_ns + ASK_AGAIN_S * SECOND <= self._loop.cluster_time_ns():
+            self._to_ask.append(self._to_repeat.popleft())
+        if self._to_ask and not self._asking and self._resolver.can_ask:
+            self._asking, lane = True, self._to_ask.popleft()
+            self._resolver.ask(lane.unasked[-1], partial(self._heard, lane))
+
+    def _heard(self, lane: _Lane, answer: Answered | None) -> None:
+        self._asking = False
+        self._loop.wake()
+        if lane.unasked[-1].state is CommandState.SUCCEEDED:  # An operator may have resolved it.
+            answer = Answered(Found.APPLIED)
+        elif answer is None and lane.unasked[-1].finished_ns:  # Ending a command frees a lane from its broken query.
+            answer = Answered(Found.UNKNOWN)
+        if answer is None:
+            lane.failed_ns = self._loop.cluster_time_ns()
+            self._to_repeat.append(lane)
+            return
+        command = lane.unasked.pop()
+        if answer.found is Found.APPLIED:
+            lane.has_moved_on = True
+        elif lane.has_moved_on:
+            self.passed.add(command.lane_position)
+        if len(lane.unasked) > (0 if lane.has_moved_on else 1):
+            self._to_ask.append(lane)
+        else:
+            self._lanes[command.lane] = None
+            self._queue.release(lane.held)

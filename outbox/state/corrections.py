@@ -1,0 +1,43 @@
+"""Replaces a result that an operator has entered, if the command's follow-up cannot use it. Needs feature level 5.
+
+Only the follow-up's target knows which results it can read, so a resolution cannot be checked in advance. A correction
+is no new ending. The follow-up gets a new payload and keeps its id and its place, so the order of its lane holds.
+"""
+
+from __future__ import annotations
+
+from ...raft.core.entry import Entry
+from .codec import Resolve, digest_fields
+from .command_state import CommandState
+from .follow_ups import follow_ups_of, payload_for
+from .record import TERMINAL, CommandRecord
+from .revival import AMENDMENT_LEVEL, amending, may_be_revived
+from .state import OutboxState
+from .uncertainty import may_have_been_applied
+
+_BY_OPERATOR = "resolved as done"
+
+
+def failing_follow_up(state: OutboxState, command: CommandRecord) -> CommandRecord | None:
+    """The follow-up that reports an operator's result for the command, if it has failed and may yet be delivered."""
+    if state.level < AMENDMENT_LEVEL or command.state is not CommandState.SUCCEEDED:
+        return None
+    for row, each in follow_ups_of(state, command) if command.rows[-1].note.startswith(_BY_OPERATOR) else ():
+        is_open = each.state not in TERMINAL or each.state is CommandState.DEAD or may_be_revived(each)
+        if row.state == CommandState.SUCCEEDED and each.error and is_open:
+            return each
+    return None
+
+
+def correct_result(state: OutboxState, entry: Entry, command: CommandRecord, resolve: Resolve) -> None:
+    """Does nothing if the follow-up may have been applied, because its target may then have used the old result."""
+    follow_up = failing_follow_up(state, command)
+    if follow_up is None or may_have_been_applied(state, follow_up, entry.term):
+        return
+    with amending(state, entry, command):
+        command.result = resolve.result
+        first_note = command.rows[-1].note.partition("; corrected: ")[0]
+        command.rows[-1] = command.rows[-1]._replace(note=f"{first_note}; corrected: {resolve.note}")
+    with amending(state, entry, follow_up):
+        follow_up.payload = payload_for(state, command)
+        follow_up.stored_digest = digest_fields(follow_up.resource, follow_up.effect, follow_up.lane, follow_up.payload)
