@@ -86,6 +86,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.http
 	$(PY) -m benchmarks.effects
 	$(PY) -m benchmarks.workers
+	$(PY) -m benchmarks.orders
 	$(PY) -m benchmarks.leases
 	$(PY) -m benchmarks.sources
 	$(PY) -m benchmarks.scheduled

@@ -87,6 +87,12 @@ def test_workers_are_compared_with_dbos_and_restate_is_skipped_without_its_progr
     assert [row.split()[:2] for row in rows] == [["batches", "4"], ["dbos", "4"]]
 
 
+@pytest.mark.servers
+def test_orders_are_paid_once_with_every_framework_and_with_dbos() -> None:
+    rows = run("benchmarks.orders", "--rounds", "1", "--orders", "10").splitlines()[2:]
+    assert [row.split()[0] for row in rows] == ["sqlalchemy", "async", "django", "dbos", "bare"]
+
+
 async def test_restate_is_never_started_beside_a_real_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
     systems = importlib.import_module("benchmarks.worker_systems")
