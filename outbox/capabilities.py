@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, cast
 
 from ..base.token import FencingToken
-from .resource import Resource
+from .resource import Attempt, Resource
 
 
 class Capabilities:
@@ -45,6 +45,10 @@ class Capabilities:
 
     def _runs_on_thread(self) -> bool:
         """Whether a call that cannot be cancelled is running, and has not timed out. Called on the node's thread."""
+        return False
+
+    async def _rule_out(self, token: FencingToken, holder: str, attempt: Attempt) -> bool:
+        """Make the target refuse this attempt and all earlier ones, should they still arrive. False if it cannot."""
         return False
 
     def take_over(self, previous: Any) -> None:

@@ -84,8 +84,8 @@ class EffectsContext:
     """By resource: why another node should lead. The leader drains, and steps down if a reason is still here."""
     running_apart: Batch | None = None
     """The one call of this term that runs apart (see ``choosing.interruptions``), while it runs."""
-    unanswered: set[int] = field(default_factory=set)
-    """The indexes of the commands for which a call of this term got no answer.
+    unanswered: dict[int, int] = field(default_factory=dict)
+    """The number of each command's latest attempt in this term that got no answer, by the command's index.
 
-    Such a call may still arrive, and the fence would accept it. So a missing record proves nothing about them.
+    Such a call may still arrive, and the fence would accept it. So a missing record alone proves nothing.
     """

@@ -508,7 +508,7 @@ class Dispatcher:
         for command in ended:
             self._held.discard(command.operation_id)
             if command.state is CommandState.SUCCEEDED or not command.maybe_applied:
-                self._context.unanswered.discard(command.index)
+                self._context.unanswered.pop(command.index, None)
 
     def _dispatch_lost(self, batch: Batch) -> None:
         # A batch that did not wait for its dispatch entry is already executing, and ends when the resource answers.

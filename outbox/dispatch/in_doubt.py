@@ -9,6 +9,7 @@ from functools import partial
 
 from ...base.errors import FenceError
 from ...base.logs import get_logger
+from ..capabilities import capabilities
 from ..resource import QUERY_FAILED, Answered, Found, QueryableResource, is_queryable
 from ..state.codec import Resolve
 from ..state.command_state import CommandState
@@ -86,28 +87,35 @@ class InDoubtResolver:
         """
         resource, attempt = self._resource, attempt_of(command, command.attempt)
         assert resource is not None
+        token, holder = self._authority.token, self._authority.holder
+        unanswered, ruled_out = command.index in self._context.unanswered, False
 
         def answered(answer: Answered | None, error: BaseException | None) -> None:
             if error is not None:
                 _LOG.warning(
                     "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
                 )
-            if answer is not None and answer.found is Found.NOT_APPLIED and not self._absence_tells(resource, command):
+            tells = self._absence_tells(resource, command, attempt.number if ruled_out else 0)
+            if answer is not None and answer.found is Found.NOT_APPLIED and not tells:
                 answer = Answered(Found.UNKNOWN)
             heard(None if error is not None or answer is QUERY_FAILED or self._authority.revoked else answer)
             if isinstance(error, FenceError):
                 self._on_trouble(error)
 
         async def query() -> Answered:
+            nonlocal ruled_out
             # Queries run one at a time, so a hung query would block all the others.
             async with bounded(within_s, f"resource {resource.name!r} to a query"):
+                # The fence does not stop this leader's own lost calls, so they are stopped before the query.
+                ruled_out = unanswered and await capabilities(resource)._rule_out(token, holder, attempt)
                 return checked_answer(resource.name, await resource.query(attempt))
 
         self._context.runtime.run(query, answered)
 
-    def _absence_tells(self, resource: QueryableResource, command: CommandRecord) -> bool:
+    def _absence_tells(self, resource: QueryableResource, command: CommandRecord, ruled_out_up_to: int) -> bool:
         """Whether finding no record of the command proves that no attempt was applied, and that none still can be."""
-        if command.index in self._context.unanswered or predates_guarantee(self._context.machine, command):
+        may_arrive = self._context.unanswered.get(command.index, 0) > ruled_out_up_to
+        if may_arrive or predates_guarantee(self._context.machine, command):
             return False
         return resource.absence_is_final
 
@@ -146,6 +154,9 @@ class InDoubtResolver:
     def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
         if answer.found is not Found.NOT_APPLIED:
             return Finding.DONE if answer.found is Found.APPLIED else None
-        if command.lost_attempts >= self._managed.definition.retry.of(command.effect).lost_max:
+        policy = self._managed.definition.retry.of(command.effect)
+        if command.lost_attempts >= policy.lost_max:
             return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
-        return Finding.NOT_DONE if command.error == PASSED and not command.cancel_ns else Finding.ABSENT
+        # Lost calls have used up its attempts, perhaps because it crashes its workers.
+        exhausted = command.index in self._context.unanswered and policy.exhausted(command, 0, 0)
+        return Finding.NOT_DONE if (exhausted or command.error == PASSED) and not command.cancel_ns else Finding.ABSENT

@@ -206,6 +206,14 @@ class ServiceResource(HandlerAdapter):
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         return await self._ask("release", token, holder, owner=owner)
 
+    async def _rule_out(self, token: FencingToken, holder: str, attempt: Attempt) -> bool:
+        if not self._has_ledger:
+            return False
+        command = Command.of(attempt._replace(payload=b"null"))
+        # The last two outcomes are those of a worker that does not know the action.
+        reply = await self._require("rule_out", token, holder, "done", "not_attempted", "missing", commands=[command])
+        return reply.outcome == "done"
+
     async def _stored_fence(self) -> StoredFence | None:
         found = (await self._require("fence", *_NOBODY, "done")).fence
         return None if found is None else StoredFence(self.name, found.cluster_id, found.token.parsed(), found.holder)
@@ -370,10 +378,18 @@ class ServiceResource(HandlerAdapter):
 
     # -- one call ------------------------------------------------------------------------------------
 
-    async def _require(self, action: Action, token: FencingToken, holder: str, *outcomes: str, **fields: Any) -> Reply:
+    async def _require(
+        self,
+        action: Action,
+        token: FencingToken,
+        holder: str,
+        *outcomes: str,
+        commands: Sequence[Command] = (),
+        **fields: Any,
+    ) -> Reply:
         """Make a call that applies no effect. Raises :class:`ResourceUnavailable` for any other outcome."""
         try:
-            reply = await self._send(action, token, holder, **fields)
+            reply = await self._send(action, token, holder, *commands, **fields)
         except (NotSent, NoAnswer) as error:
             raise self._unreachable(error) from error
         if reply.outcome not in outcomes:

@@ -49,7 +49,7 @@ REJECTIONS: dict[str, type[FenceError]] = {
     "wrong_cluster": WrongCluster,
 }
 
-Action = Literal["describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release"]
+Action = Literal["describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release", "rule_out"]
 SECONDS_MAX = 1e9
 Seconds = Annotated[float, Meta(ge=0, le=SECONDS_MAX)]
 Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
@@ -185,7 +185,7 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
     batch_limit: Annotated[int, Meta(ge=1)] = 1
     """For ``describe``: the most commands that the worker accepts in one call."""
     ledger: bool = False
-    """For ``describe``: whether the worker keeps a ledger, and so answers ``fence``, ``forget`` and ``release``."""
+    """For ``describe``: whether the worker keeps a ledger, and so answers the actions from ``fence`` on."""
     fence: LedgerFence | None = None
     outcomes: list[Verdict] = []
     """For ``execute_batch``: one for each command, in their order."""

@@ -20,6 +20,8 @@ class Relay:
         self.word = b""
         self.delivered = True
         self.cuts = 0
+        self.requests: list[bytes] | None = None
+        """Set it to a list to collect what clients send."""
         self._accepting: list[asyncio.Task[None]] = []
         self._writers: list[asyncio.StreamWriter] = []
 
@@ -34,6 +36,8 @@ class Relay:
         answers = asyncio.create_task(self._forward(upstream_reader, writer))
         with contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
+                if self.requests is not None:
+                    self.requests.append(data)
                 if self.word and self.word in data:
                     self.word = b""
                     self.cuts += 1

@@ -64,10 +64,14 @@ class Batch:
     no_response: bool = False
     """Whether the resource did not answer. It is set only for resources that recognise a repeated attempt."""
 
-    def unanswered(self) -> list[int]:
-        """The indexes of the commands whose call may have been applied, and may even still arrive."""
-        pairs = zip(self.commands, self.outcomes, strict=True)
-        return [command.index for command, outcome in pairs if self.no_response or outcome.status in _UNANSWERED]
+    def unanswered(self) -> dict[int, int]:
+        """The numbers of the attempts that may have been applied, and may even still arrive, by command index."""
+        rows = zip(self.commands, self.attempts, self.outcomes, strict=True)
+        return {
+            each.index: attempt.number
+            for each, attempt, outcome in rows
+            if self.no_response or outcome.status in _UNANSWERED
+        }
 
 
 def attempt_of(command: CommandRecord, number: int, age_ns: int = 0, now_ns: int = 0) -> Attempt:

@@ -19,7 +19,8 @@ QUERIES = (
     "SELECT resource, cluster, incarnation, term, holder FROM {}fence ORDER BY resource",
     "SELECT sequence, resource, incarnation, term, holder, accepted_before, claimed_ns FROM {}claims ORDER BY sequence",
     """SELECT accepted, resource, operation_id, effect, lane, log_index, incarnation, term, holder, attempt, digest,
-        result, applied_ns FROM {}operations WHERE resource <> '' ORDER BY accepted""",
+        result, applied_ns FROM {}operations WHERE resource <> '' AND length(digest) + length(result) > 0
+        ORDER BY accepted""",
     """SELECT sequence, resource, refused_ns, incarnation, term, holder, stored_incarnation, stored_term, stored_holder,
         operations, reason FROM {}refusals ORDER BY sequence""",
 )

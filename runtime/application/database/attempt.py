@@ -7,13 +7,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ....base.errors import FenceError, ResourceUnavailable
+from ....outbox.handlers import Permanent, Retryable
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ....resources.common.outcomes import succeeded
 from ....resources.python.call import Call
 from ....resources.python.endings import CallEnd, Interrupted, NotStarted, Phase
 from ....resources.python.runner import Leader
 from .ledger import DatabaseLedger
+from .scripts import is_conflict
 from .transaction import Transaction
+
+CONFLICTS_MAX = 10
+"""How often a call repeats a transaction that lost a conflict. After that, the command backs off."""
 
 
 @dataclass
@@ -33,8 +38,24 @@ class AttemptTransaction:
         return self.opened is not None and self.opened.rolled_back
 
     async def run(self, call: Call) -> AttemptOutcome:
+        await self.ledger.ensure_claimed(self.leader, self.attempt)
+        for _ in range(CONFLICTS_MAX):
+            try:
+                return await self._transact(call)
+            except Exception as error:  # Anything but a conflict is raised again.
+                if not self._may_repeat(call, error):
+                    raise
+            call.advance(Phase.OPENING)
+        return await self._transact(call)
+
+    def _may_repeat(self, call: Call, error: Exception) -> bool:
+        # Once the commit has begun, only the ledger can tell: the error may come from a callback that ran after it.
+        if call.phase is Phase.COMMITTING or self._rolled_back or isinstance(error, Permanent | Retryable):
+            return False
+        return self.opened is not None and not self.opened.inherited and is_conflict(error)
+
+    async def _transact(self, call: Call) -> AttemptOutcome:
         ledger, leader, attempt = self.ledger, self.leader, self.attempt
-        await ledger.ensure_claimed(leader, attempt)
         try:
             async with ledger.transaction() as self.opened:
                 outcome = await self.opened.admit(leader, attempt, call.deadline - time.monotonic())

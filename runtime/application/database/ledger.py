@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, TypeVar, cast
 
 from ....base.errors import ConfigurationError, FenceError, FencepostError
+from ....base.logs import get_logger
 from ....base.mailbox import Mailbox
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, StoredFence
 from ....resources.common.errors import misconfigured, unavailable
@@ -20,8 +21,9 @@ from ....resources.python.endings import described
 from ....resources.python.handler import HandlerRecord
 from ....resources.python.runner import Leader
 from ...sources.drivers import Steps
+from .durability import NEVER_SYNCED, never_syncs
 from .schema import GRANTS
-from .scripts import sqlstate
+from .scripts import is_conflict, sqlstate
 from .steps import ENDED, UNFINISHED, LedgerSteps
 from .transaction import Transaction, transaction
 
@@ -36,8 +38,8 @@ _GRANT = (
     f"and then run: {GRANTS.format(role='your_role')}"
 )
 _INSUFFICIENT_PRIVILEGE = "42501"
-_CONFLICTS = ("40001", "40P01")
-"""The SQLSTATEs of a serialization failure and a deadlock. Another transaction has won, so neither is a fault."""
+
+_log = get_logger(__name__)
 
 
 class DatabaseLedger:
@@ -46,6 +48,8 @@ class DatabaseLedger:
     def __init__(self, name: str, connect: Callable[[], Any], threads: int, *, awaits: bool) -> None:
         self.awaits = awaits
         self.is_sqlite = False
+        self.warning = ""
+        """Why the guarantee is weaker than it should be. Readable from any thread."""
         self.claimed: Leader | None = None
         """The leader for whom this process has claimed the ledger."""
         self._name = name
@@ -70,6 +74,9 @@ class DatabaseLedger:
 
     async def release(self, leader: Leader, owner: str) -> bool:
         return await self.call(LedgerSteps.release, leader, owner)
+
+    async def rule_out(self, leader: Leader, attempt: Attempt) -> None:
+        await self.call(LedgerSteps.rule_out, leader, attempt)
 
     async def forget(self, leader: Leader, below: int, limit: int) -> bool:
         pruned = await self.call(LedgerSteps.forget, leader, below, limit, self._pruned)
@@ -131,7 +138,7 @@ class DatabaseLedger:
             return ENDED if rolled_back else unknown(f"its commit is unconfirmed: {ordinary.error}")
         if started and ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY):
             return ordinary
-        return again(ordinary.error) if started and sqlstate(error) not in _CONFLICTS else waits(ordinary.error)
+        return again(ordinary.error) if started and not is_conflict(error) else waits(ordinary.error)
 
     # -- where the driver may be used: on the event loop if it is async, and otherwise on a thread -----
 
@@ -149,11 +156,20 @@ class DatabaseLedger:
             await self._transact(LedgerSteps.begin, leader, attempt)
 
     async def _transact(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
-        if not self._installed and steps is not LedgerSteps.install:
-            self.is_sqlite, self._installed = await self._transact(LedgerSteps.install), True
+        if not self._installed:
+            await self._install()
         async with self.transaction() as opened:
             await opened.run(LedgerSteps.prepare)
             return await opened.run(steps, *arguments)
+
+    async def _install(self) -> None:
+        async with self.transaction() as opened:
+            await opened.run(LedgerSteps.prepare)
+            await opened.run(LedgerSteps.install)
+            unsafe = opened.is_sqlite and await opened.run(lambda _: never_syncs())
+        if unsafe and not self.warning:
+            _log.warning("commits_not_synced", resource=self._name, reason=NEVER_SYNCED)
+        self.is_sqlite, self.warning, self._installed = opened.is_sqlite, NEVER_SYNCED if unsafe else "", True
 
     def _judged(self, found: StoredFence | FenceError | None, leader: Leader, attempts: int) -> StoredFence | None:
         if isinstance(found, FenceError):

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from ....base.token import FencingToken
-from ....outbox.resource import Fence, Guarantee, StoredFence
+from ....outbox.resource import Attempt, Fence, Guarantee, StoredFence
 from ....resources.common.adapter import LocalFenceAdapter, fence_of
 from ....resources.common.errors import misconfigured
 from ....resources.python.adapter import PythonResource
@@ -29,6 +29,10 @@ class DatabaseResource(PythonResource):
         self.absence_is_final = True
         self._runner = runner
 
+    @property
+    def status_warning(self) -> str:
+        return self._runner.ledger.warning
+
     async def open(self) -> None:
         """Connect, and create the ledger. Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`."""
         await super().open()
@@ -49,6 +53,10 @@ class DatabaseResource(PythonResource):
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         return await self._runner.ledger.release(Leader(self._cluster_id, token, holder), owner)
+
+    async def _rule_out(self, token: FencingToken, holder: str, attempt: Attempt) -> bool:
+        await self._runner.ledger.rule_out(Leader(self._cluster_id, token, holder), attempt)
+        return True
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         return await self._runner.ledger.forget(Leader(self._cluster_id, token, holder), below, limit)

@@ -85,6 +85,11 @@ def sqlstate(error: BaseException | None) -> str:
     return ""
 
 
+def is_conflict(error: BaseException | None) -> bool:
+    """Whether it is a serialization failure or a deadlock. Another transaction has won, so neither is a fault."""
+    return sqlstate(error) in ("40001", "40P01")
+
+
 def _write_record(resource: str, leader: Leader, attempt: Attempt, result: bytes) -> str:
     texts = ", ".join(map(_text, (resource, leader.holder, attempt.operation_id, attempt.effect, attempt.lane)))
     return f"""INSERT INTO fencepost.operations (resource, holder, operation_id, effect, lane,

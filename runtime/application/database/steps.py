@@ -19,7 +19,7 @@ from ....base.errors import ConfigurationError, FenceError
 from ....outbox.resource import Attempt, AttemptOutcome, StoredFence
 from ....resources.common.ledger.pruning import PruneResult, Row, choose_pruned
 from ....resources.common.ledger.records import check_fence, check_kept, check_release
-from ....resources.common.outcomes import Known, doubt, replay, superseded
+from ....resources.common.outcomes import Known, doubt, replay, superseded, waits
 from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
 from ....resources.postgres import guard_tables
 from ....resources.postgres import tables as postgres
@@ -28,13 +28,23 @@ from ....resources.sqlite import guard
 from ....resources.sqlite import tables as sqlite
 from ...sources.drivers import Database, Steps
 from . import schema
-from .scripts import MUST_NOT_COMMIT, NO_LONG_WAITS, lock_key
+from .scripts import NO_LONG_WAITS, lock_key
 
 UNFINISHED = b""
 """The result in a command's record while its handler runs. No real result is empty, since results are JSON."""
-ENDED = doubt(f"{MUST_NOT_COMMIT}, but its SQL ended the transaction, so it may be partly applied")
+ENDED = doubt(
+    "it may be partly applied, because the handler's SQL ended the transaction, or a second database of its session "
+    "did not confirm its commit"
+)
 
 _READ_RECORD = "SELECT {} AS digest, {} AS result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
+_BAR = Known(b"", UNFINISHED)
+"""A record without a digest says that the command was not applied, and bars its attempts up to the one that it names.
+
+Releases up to 0.4 take it for an unfinished record, so their workers do not call the handler either.
+"""
+_READ_BARRED = """SELECT incarnation, term, log_index, attempt FROM fencepost_operations
+    WHERE operation_id = ? AND resource = ?"""
 _READ_LANE = "SELECT incarnation, log_index FROM fencepost_lanes WHERE resource = ? AND lane = ?"
 _WRITE_RECORD = f"{sqlite.INSERT_OPERATIONS} ({', '.join('?' * 12)})"
 _WRITE_RESULT = "UPDATE fencepost_operations SET result = ? WHERE operation_id = ? AND resource = ?"
@@ -57,10 +67,6 @@ class LedgerSteps:
             sql, parameters = re.sub(r"\$\d+", "?", sql), tuple(parameters[int(each) - 1] for each in numbers)
         return (sql if self._sqlite else sql.replace(sqlite.TABLE_PREFIX, f"{postgres.SCHEMA_NAME}.")), parameters
 
-    def is_sqlite(self) -> Steps[bool]:
-        yield from ()
-        return self._sqlite
-
     def one_by_one(self, script: Sequence[str]) -> Steps[bool]:
         """Execute a script with a driver that takes only single statements."""
         for statement in script:
@@ -75,8 +81,8 @@ class LedgerSteps:
             yield "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ()
             yield NO_LONG_WAITS, ()
 
-    def install(self) -> Steps[bool]:
-        """Create the tables, unless they exist. Returns whether the database is SQLite."""
+    def install(self) -> Steps[None]:
+        """Create the tables, unless they exist."""
         if self._sqlite:
             for statement in schema.statements("sqlite"):
                 yield statement, ()
@@ -86,7 +92,6 @@ class LedgerSteps:
             yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
         [(found,)] = yield self._tables.READ_FORMAT, ()
         check_format(self._name, "its database", found, guard.FORMAT if self._sqlite else guard_tables.FORMAT)
-        return self._sqlite
 
     def fence(self, lock: str = "") -> Steps[StoredFence | None]:
         rows = yield self._sql(self._tables.READ_FENCE + ("" if self._sqlite else lock), self._name)
@@ -139,19 +144,31 @@ class LedgerSteps:
         yield from self._take_turn(leader, attempt)
         if self._sqlite:  # If a handler's SQL has committed its pass, the guards would let every writer through.
             yield guard.LEAVE, ()
-        return (yield from self._record(attempt))
+        known = yield from self._record(attempt)
+        return None if known == _BAR else known
+
+    def rule_out(self, leader: Leader, attempt: Attempt) -> Steps[None]:
+        """Keep this attempt and all earlier ones from being applied from now on, wherever they may still be waiting."""
+        yield from self._take_turn(leader, attempt)
+        known = yield from self._record(attempt)
+        if not known or (known == _BAR and not (yield from self._is_barred(leader, attempt))):
+            yield from self._write(leader, attempt._replace(digest=_BAR.digest), replace=bool(known))
 
     # -- an attempt ------------------------------------------------------------------------------------
 
     def begin(self, leader: Leader, attempt: Attempt) -> Steps[AttemptOutcome | None]:
         """Return the attempt's outcome if the ledger decides it. Otherwise write its record, still without a result."""
         yield from self._take_turn(leader, attempt)
-        if known := (yield from self._record(attempt)):
+        known = yield from self._record(attempt)
+        if known == _BAR:
+            if (yield from self._is_barred(leader, attempt)):
+                return waits("its leader has given this attempt up")
+        elif known:
             return ENDED if known.result == UNFINISHED else replay(attempt, known)
         read_lane = self._sql(_READ_LANE, self._name, attempt.lane)
         if attempt.lane and (rows := (yield read_lane)) and rows[0] >= (leader.token.incarnation, attempt.index):
             return superseded(attempt, rows[0][1])
-        yield self._write(leader, attempt)
+        yield from self._write(leader, attempt, replace=bool(known))
         return None
 
     def enter_sqlite(self) -> Steps[None]:
@@ -162,7 +179,7 @@ class LedgerSteps:
     def has_ended(self, attempt: Attempt) -> Steps[bool]:
         """Whether the handler's own SQL has rolled the transaction back."""
         if self._sqlite:
-            return not (yield from self._record(attempt))
+            return (yield from self._record(attempt)) in (None, _BAR)
         return not (yield "SELECT 1 FROM pg_cursors WHERE name = 'fencepost'", ())
 
     def finish_sqlite(self, leader: Leader, attempt: Attempt, result: bytes) -> Steps[None]:
@@ -175,10 +192,18 @@ class LedgerSteps:
     def write_result(self, attempt: Attempt, result: bytes) -> Steps[None]:
         yield self._sql(_WRITE_RESULT, result, attempt.operation_id, self._name)
 
-    def _write(self, leader: Leader, attempt: Attempt) -> tuple[str, Sequence[Any]]:
+    def _write(self, leader: Leader, attempt: Attempt, *, replace: bool) -> Steps[None]:
+        """Write an unfinished record. It gets a new sequence number, which SQLite would not give after a DELETE."""
+        if replace and not self._sqlite:
+            yield self._sql(_DELETE_RECORD, attempt.operation_id, self._name)
+        insert = _WRITE_RECORD.replace("INSERT", "REPLACE") if replace and self._sqlite else _WRITE_RECORD
         command = (attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, attempt.index, attempt.number)
         values = (self._name, *leader.token, leader.holder, time.time_ns(), *command, UNFINISHED)
-        return self._sql(_WRITE_RECORD, *values)
+        yield self._sql(insert, *values)
+
+    def _is_barred(self, leader: Leader, attempt: Attempt) -> Steps[bool]:
+        [last] = yield self._sql(_READ_BARRED, attempt.operation_id, self._name)
+        return (*leader.token, attempt.index, attempt.number) <= last
 
     def _record(self, attempt: Attempt) -> Steps[Known | None]:
         """Read the command's record. On PostgreSQL, believe it only once this transaction has committed.

@@ -7,23 +7,23 @@ an event loop.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import sqlite3
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError
 from ....base.foreign import is_instance
 from ....outbox.resource import Attempt, AttemptOutcome
-from ....resources.python.around import awaited
 from ....resources.python.endings import printable
 from ....resources.python.runner import Leader
 from ....resources.sqlite.connection import primary_code
-from ...sources.drivers import Database, Steps, run, run_async
-from . import scripts
+from ...sources.drivers import Database, Steps, Work, run, run_async
+from . import durability, scripts
+from .connections import borrow, is_django, resolved
 from .scripts import MUST_NOT_COMMIT
-from .steps import LedgerSteps
+from .sessions import SessionWatch
+from .steps import UNFINISHED, LedgerSteps
 
 T = TypeVar("T")
 
@@ -38,22 +38,25 @@ class Transaction:
         self._resource = resource
         self._stack = stack
         self._awaits = awaits
-        self._steps: LedgerSteps | None = None
+        self._steps: LedgerSteps
         self._lent = False
         self._driver: Any = connection
         """The driver's own connection, which Django and SQLAlchemy wrap."""
-        self._sqlite = False
+        self.is_sqlite = False
         self._attempt: Attempt | None = None
+        self._recorded: tuple[Attempt, bytes] | None = None
+        self.withheld: tuple[Attempt, bytes] | None = None
+        """A result that must be written after the commit, because that includes other databases."""
+        self.inherited = is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and connection.in_transaction()
+        """It was open already. An around hook may have prepared it, and would not prepare a second one."""
         self.rolled_back = False
         """The handler's SQL has ended the transaction, so its later statements may have committed by themselves."""
 
     async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
         """Execute the statements of a method of :class:`LedgerSteps`."""
+        return await self._execute(lambda _: method(self._steps, *arguments))
 
-        def work(database: Database) -> Steps[T]:
-            self._steps = self._steps or LedgerSteps(self._resource, database)
-            return method(self._steps, *arguments)
-
+    async def _execute(self, work: Work[T]) -> T:
         return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
 
     async def admit(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
@@ -61,12 +64,12 @@ class Transaction:
         self._attempt = attempt
         if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
-        if not self._sqlite and await self._send(scripts.before_handler(self._resource, leader, attempt, timeout_s)):
+        if not self.is_sqlite and await self._send(scripts.before_handler(self._resource, leader, attempt, timeout_s)):
             return None
         outcome = await self.run(LedgerSteps.begin, leader, attempt)
-        if self._sqlite and not outcome:
+        if self.is_sqlite and not outcome:
             await self.run(LedgerSteps.enter_sqlite)
-        elif outcome and not self._sqlite:
+        elif outcome and not self.is_sqlite:
             await self._send([scripts.ALLOW_COMMIT])
         return outcome
 
@@ -82,7 +85,8 @@ class Transaction:
 
     async def record(self, leader: Leader, attempt: Attempt, result: bytes) -> None:
         """Write the handler's result. Once this has returned, no claim can succeed before the transaction ends."""
-        if self._sqlite:
+        self._recorded = attempt, result
+        if self.is_sqlite:
             self.rolled_back = await self.run(LedgerSteps.has_ended, attempt)
             await self.run(LedgerSteps.finish_sqlite, leader, attempt, result)
             return
@@ -105,7 +109,7 @@ class Transaction:
                 cursor.execute(";".join(script))
                 return bool(cursor.rowcount == 1)
         if is_instance(driver, "psycopg", "BaseConnection") and not driver.pgconn.pipeline_status:
-            cursor = await _resolved(driver.cursor().execute(";".join(script), prepare=False, binary=False))
+            cursor = await resolved(driver.cursor().execute(";".join(script), prepare=False, binary=False))
             while cursor.nextset():
                 pass
             return bool(cursor.rowcount == 1)
@@ -114,11 +118,11 @@ class Transaction:
     async def _lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
         self._lent = True
         try:
-            result = await _resolved(handler(*arguments, self.connection))
+            result = await resolved(handler(*arguments, self.connection))
             if is_instance(self.connection, "sqlalchemy", *_SQLALCHEMY) and not self.connection.in_transaction():
                 raise RuntimeError(MUST_NOT_COMMIT)
             if is_instance(self.connection, "sqlalchemy", "Session", "AsyncSession"):
-                await _resolved(self.connection.flush())
+                await resolved(self.connection.flush())
             return result
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_AUTH:
@@ -131,7 +135,9 @@ class Transaction:
         """Begin in the way that makes the driver refuse a handler's ``commit()``, and any write after a rollback."""
         connection, stack = self.connection, self._stack
         if is_instance(connection, "sqlalchemy", *_SQLALCHEMY):
-            context = await self._synchronously(self._begin_sqlalchemy)
+            listeners = stack.enter_context(ExitStack())  # Those that are added later must outlast the commit too.
+            watch = SessionWatch(listeners, self._require_open, self._refuse_commit_of_handler, self._withhold_result)
+            context, self._driver = await self._synchronously(watch.begin)
             stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
         elif isinstance(connection, sqlite3.Connection):
             if not connection.in_transaction:
@@ -147,11 +153,11 @@ class Transaction:
             connection.tpc_begin("fencepost")
             stack.push(lambda kind, *_: connection.tpc_rollback() if kind else connection.tpc_commit())
         elif is_instance(connection, "psycopg", "Connection", "AsyncConnection"):
-            await _resolved(connection.commit())  # Inside an open transaction, the next line would make a savepoint.
+            await resolved(connection.commit())  # Inside an open transaction, the next line would make a savepoint.
             await _enter(stack, connection.transaction())
         elif is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy"):
             await _enter(stack, connection.transaction())
-        elif _is_django(connection):
+        elif is_django(connection):
             from django.db.transaction import atomic
 
             if not (connection.in_atomic_block or connection.get_autocommit()):
@@ -167,38 +173,29 @@ class Transaction:
                 f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
                 next_step="return a connection of sqlite3, psycopg, psycopg2, asyncpg or Django, or use SQLAlchemy",
             )
-        self._sqlite = await self.run(LedgerSteps.is_sqlite)
+        database = await self._execute(_describe)
+        self._steps, self.is_sqlite = LedgerSteps(self._resource, database), database.sqlite
 
     async def _synchronously(self, function: Callable[[Any], Any]) -> Any:
         return await self.connection.run_sync(function) if self._awaits else function(self.connection)
 
-    def _begin_sqlalchemy(self, target: Any) -> Any:
-        from sqlalchemy import event
-
-        def committing(connection: Any) -> None:
-            if self._lent:
-                connection.connection.rollback()
-                raise RuntimeError(MUST_NOT_COMMIT)
-
-        def executing(connection: Any, *_: object) -> None:
-            self._require_open(connection.connection.driver_connection)
-
-        context = (target.get_transaction() or target.begin()).__enter__()
-        connection = target.connection() if is_instance(target, "sqlalchemy", "Session") else target
-        self._driver = connection.connection.driver_connection
-        for name, listener in (("commit", committing), ("before_cursor_execute", executing)):
-            event.listen(connection, name, listener)
-            self._stack.callback(event.remove, connection, name, listener)
-        return context
-
     def _execute_in_django(self, execute: Callable[..., Any], *statement: Any) -> Any:
-        self._require_open(self.connection.connection)
+        self._require_open()
         return execute(*statement)
 
-    def _require_open(self, driver: Any) -> None:
+    def _require_open(self) -> None:
         """Once a handler's SQL has ended the transaction, a further statement could commit without a record."""
-        if self._lent and _is_idle(driver):
+        if self._lent and _is_idle(self._driver):
             raise RuntimeError("the handler's own SQL has ended its transaction")
+
+    def _refuse_commit_of_handler(self) -> None:
+        if self._lent:
+            raise RuntimeError(MUST_NOT_COMMIT)
+
+    def _withhold_result(self, connection: Any) -> None:
+        if self._recorded:
+            attempt, _ = self.withheld = self._recorded
+            run(connection, lambda _: self._steps.write_result(attempt, UNFINISHED))
 
     def _authorize(self, action: int, *_: object) -> int:
         return sqlite3.SQLITE_DENY if self._lent and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
@@ -226,31 +223,28 @@ async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool
             raised.append(error)
 
     async with AsyncExitStack() as stack:
-        made = connect()
-        lends = hasattr(made, "__aenter__" if awaits else "__enter__")
-        if not lends and awaits != (inspect.isawaitable(made) or hasattr(made, "__aenter__")):
-            if inspect.iscoroutine(made) or (awaits and hasattr(made, "close")):
-                made.close()
-            raise ConfigurationError(
-                "its handlers are async, but connect is not" if awaits else "connect is async, but no handler is",
-                next_step="use async handlers with an asyncio driver, and plain functions with a blocking driver",
-            )
-        if lends and not hasattr(made, "close"):  # It is a pool's context manager, or the like.
-            connection = await stack.enter_async_context(made) if awaits else stack.enter_context(made)
-        elif hasattr(connection := await _resolved(made), "close") and not _is_django(connection):
-            # Django's connections are renewed around every call, as for any handler.
-            stack.push_async_callback(lambda: _resolved(connection.close()))
-        opened = Transaction(resource, stack, connection, awaits=awaits)
+        opened = Transaction(resource, stack, await borrow(stack, connect, awaits=awaits), awaits=awaits)
         stack.push(remember)
         await opened.begin()
         stack.push(remember)
         yield opened
+        unsynced = await opened.run(lambda _: durability.left_unsynced()) if opened.is_sqlite else ""
     if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
         raise raised[-1]
+    # Also after a transaction that only read: the record that it saw may be from a process that died before this line.
+    if unsynced and awaits:
+        await asyncio.to_thread(durability.sync, unsynced)
+    elif unsynced:
+        durability.sync(unsynced)
+    if opened.withheld:
+        async with transaction(resource, connect, awaits=awaits) as second:
+            await second.run(LedgerSteps.prepare)
+            await second.run(LedgerSteps.write_result, *opened.withheld)
 
 
-async def _resolved(value: Any) -> Any:
-    return await awaited(value) if inspect.isawaitable(value) else value
+def _describe(database: Database) -> Steps[Database]:
+    yield from ()
+    return database
 
 
 async def _enter(stack: AsyncExitStack, context: Any) -> Any:
@@ -264,10 +258,6 @@ def _is_idle(driver: Any) -> bool:
     if is_instance(driver, "psycopg", "BaseConnection", "connection"):
         return not driver.info.transaction_status
     return not getattr(driver, "in_transaction", True)
-
-
-def _is_django(connection: Any) -> bool:
-    return getattr(connection, "vendor", "") in ("sqlite", "postgresql")
 
 
 def _explains_a_rollback(error: BaseException) -> bool:

@@ -132,6 +132,10 @@ class CallHandler:
             return Reply(outcome="done")
         if isinstance(runner, DatabaseRunner) and call.action in ("fence", "forget", "release"):
             return await _of_ledger(runner, leader, call)
+        if isinstance(runner, DatabaseRunner) and call.action == "rule_out" and call.command:
+            call.command.payload_base64 = None  # It is not needed, and so cannot be invalid.
+            await runner.ledger.rule_out(leader, call.command.as_attempt())
+            return Reply(outcome="done")
         if call.action == "execute_batch":
             known = [each for each in call.commands if each.effect in runner.effects]
             verdicts = iter(await execute_all(runner, leader, self._jobs(call, known)))

@@ -7,8 +7,9 @@ from functools import partial
 
 import pytest
 
-from fencepost import EffectContext, Outbox
+from fencepost import EffectContext, Node, Outbox
 from fencepost.base.token import FencingToken
+from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.ledgers import postgres as audit
 from fencepost.outbox.resource import Attempt
 from fencepost.outbox.state.codec import digest_fields
@@ -22,7 +23,7 @@ SCHEMA = (
     "CREATE TABLE payments (id text, account text REFERENCES accounts DEFERRABLE INITIALLY DEFERRED)",
 )
 _BLOCKING = ["django", "session", "connection", "session.begin"]
-_ON_POSTGRES = ["psycopg", "psycopg2", "asyncpg", "asyncpg-pool", "async-psycopg", "session+asyncpg"]
+_ON_POSTGRES = ["psycopg", "psycopg2", "asyncpg", "asyncpg-pool", "async-psycopg", "session+psycopg", "session+asyncpg"]
 DRIVERS = [
     "sqlite:sqlite3",
     *(f"sqlite:{each}" for each in [*_BLOCKING, "session+aiosqlite", "connection+aiosqlite"]),
@@ -132,12 +133,12 @@ class Bank:
         from sqlalchemy.orm import sessionmaker
 
         url = self.url.replace("://", f"+{driver or 'psycopg2'}://") or f"sqlite+{driver or 'pysqlite'}:///{self.path}"
-        engine = self.engine = (create_async_engine if driver else create_engine)(url, **options)
-        (self.stack.push_async_callback if driver else self.stack.callback)(engine.dispose)
+        engine = self.engine = (create_async_engine if self.awaits else create_engine)(url, **options)
+        (self.stack.push_async_callback if self.awaits else self.stack.callback)(engine.dispose)
         if not self.url:
             enforce = "PRAGMA foreign_keys = ON"
-            event.listen(engine.sync_engine if driver else engine, "connect", lambda raw, _: raw.execute(enforce))
-        sessions = (async_sessionmaker if driver else sessionmaker)(engine)
+            event.listen(engine.sync_engine if self.awaits else engine, "connect", lambda raw, _: raw.execute(enforce))
+        sessions = (async_sessionmaker if self.awaits else sessionmaker)(engine)
         return {"session": sessions, "session.begin": sessions.begin, "connection": engine.connect}[kind]
 
     def _django(self):
@@ -154,7 +155,7 @@ class Bank:
             settings.configure(LOGGING_CONFIG=None, TIME_ZONE=None)
             setup()
         connections.settings["bank"] = connections.configure_settings({"default": database})["default"]
-        self.stack.callback(connections.settings.pop, "bank")
+        self.stack.callback(connections.settings.pop, "bank", None)
         return lambda: connections["bank"]
 
     def outbox(self, script=pay, *, outbox=None, **options):
@@ -180,3 +181,8 @@ def holder(token):
 async def outcome_of(resource, command, token=OLD):
     (outcome,) = await resource.execute(token, holder(token), [command])
     return outcome
+
+
+def single(folder, outbox):
+    address = free_peer_addresses(["n1"])["n1"]
+    return Node.single(folder / "node", outbox=outbox, address=str(address), http=False, create_tables=True)

@@ -12,10 +12,10 @@ from fencepost.jepsen.contracts.cells import CELLS
 from fencepost.runtime.application import database
 from fencepost.testing import World, effect_contract
 
-from .support import pay, using
+from .support import DRIVERS, pay, using
 
 STEPS = int(os.environ.get("CONTRACT_STEPS", "2"))
-"""At how many lines each cell interrupts a node, or 0 for all. On PostgreSQL, those cells run only if it is set."""
+"""At how many lines each cell interrupts a node, or 0 for all. Unless it is set, only sqlite3 runs those cells."""
 LONG = "CONTRACT_STEPS" in os.environ
 
 
@@ -28,7 +28,7 @@ def refusing(context, payload, connection):
 
 class BankWorld(World):
     effect, payload, other_payload, refused_payload = "pay", 1, 2, -1
-    steps_in = (Path(database.__file__).with_name("attempt.py"), Path(database.__file__).with_name("steps.py"))
+    steps_in = tuple(Path(database.__file__).with_name(f"{each}.py") for each in ("attempt", "steps", "transaction"))
 
     def __init__(self, bank):
         self.bank = bank
@@ -64,12 +64,14 @@ class BankWorld(World):
 
 
 @pytest.mark.endure
-@using("sqlite:sqlite3", "postgres:psycopg", *["postgres:asyncpg"] * LONG)
+@using(*(each for each in DRIVERS if "pool" not in each))
 async def test_a_database_holds_the_contract_of_a_fenced_resource(bank):
+    if bank.awaits and "+" in bank.driver:  # Each node has its own event loop, and an async pool belongs to one.
+        await bank.connected(bank.driver, poolclass=pytest.importorskip("sqlalchemy").NullPool)
     await bank.resource(token=None)  # This creates the ledger.
     only = (
         [each.name for each in CELLS if not each.steps and each.name != "lost-answer"]
-        if bank.url and not LONG
+        if bank.driver != "sqlite3" and not LONG
         else None
     )
     options = {"queryable": True, "ordered": True, "steps_max": STEPS, "only": only}

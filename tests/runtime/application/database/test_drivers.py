@@ -42,6 +42,26 @@ async def test_a_command_is_applied_once_under_the_fence(bank):
 
 
 @every_driver
+async def test_attempts_that_are_ruled_out_are_never_applied_but_later_ones_are(bank):
+    old = await bank.resource()
+    for name, number in [("a", 1), ("a", 2), ("a", 1), ("b", 5), ("c", 5)]:
+        assert await old._rule_out(OLD, "n1", attempt(name, number=number))
+    for number in (1, 2):
+        assert (await outcome_of(old, attempt("a", number=number))).status is AttemptStatus.NOT_ATTEMPTED
+    assert ((await old.query(attempt("a"))).found, bank.ledger().operations) == (Found.NOT_APPLIED, [])
+    new = await bank.resource(token=NEW)
+    await outcome_of(new, attempt("c"), NEW)
+    for name, later in [("a", attempt("a", number=3)), ("b", attempt("b", 2))]:
+        await new._rule_out(NEW, "n2", attempt(name, number=2))
+        await outcome_of(new, later, NEW)
+    await new._rule_out(NEW, "n2", attempt("a", number=4))
+    assert await new.query(attempt("a")) == (Found.APPLIED, b'{"attempt":3}')
+    assert (bank.payments(), check_ledger(bank.ledger())) == (["c", "a", "b"], [])
+    with pytest.raises(StaleLeader):
+        await old._rule_out(OLD, "n1", attempt("d"))
+
+
+@every_driver
 async def test_a_failure_is_rolled_back_and_leaves_the_connection_usable(bank):
     def script(context, payload, connection):
         result = yield from pay(context, payload, connection)
@@ -97,7 +117,7 @@ async def test_sql_that_ends_the_transaction_never_applies_a_command_twice(bank,
     resource = await bank.resource(script)
     statuses = {(await outcome_of(resource, attempt("a", number=number))).status for number in (1, 2)}
     found = (await resource.query(attempt("a"))).found
-    if statement == "ROLLBACK" and bank.driver in ("django", "session"):
+    if statement == "ROLLBACK" and bank.driver in ("django", "session", "session+psycopg"):
         assert (bank.payments(), statuses, found) == ([], {AttemptStatus.DOUBT}, Found.UNKNOWN)
     elif bank.payments():
         assert (bank.payments(), statuses, found) == (["a"], {AttemptStatus.DOUBT}, Found.UNKNOWN)

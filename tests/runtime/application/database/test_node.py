@@ -2,16 +2,12 @@
 
 import asyncio
 
-from fencepost import EffectContext, Ending, Node, Outbox
-from fencepost.jepsen.cluster.local import free_peer_addresses
+import pytest
+
+from fencepost import EffectContext, Ending, Outbox, Retry
 
 from ....waiting import eventually_async
-from .support import execute, handler_of, pay, using
-
-
-def single(folder, outbox):
-    address = free_peer_addresses(["n1"])["n1"]
-    return Node.single(folder / "node", outbox=outbox, address=str(address), http=False, create_tables=True)
+from .support import execute, handler_of, pay, single, using
 
 
 @using("sqlite:sqlite3", "sqlite:session+aiosqlite", "postgres:session+asyncpg")
@@ -52,3 +48,26 @@ async def test_a_coroutine_that_a_handler_returns_runs_in_its_transaction(bank, 
     async with single(tmp_path, outbox):
         await (await outbox.submit(forgets_to_await, 5, id="a")).result()
     assert bank.payments() == ["a"]
+
+
+@using("postgres:session+asyncpg")
+@pytest.mark.parametrize(
+    "sql", ["UPDATE accounts SET name = name || '+'", "INSERT INTO accounts SELECT random() + count(*) FROM accounts"]
+)
+async def test_handlers_that_conflict_spend_no_attempts(bank, tmp_path, sql):
+    """The first statement fails in the handler, and the second one mostly after it."""
+    await bank.connected(bank.driver, isolation_level="SERIALIZABLE")
+    bank.query("INSERT INTO accounts VALUES ('shared')")
+    together, attempts = asyncio.Barrier(8), []
+
+    def script(context, payload, connection):
+        attempts.append(context.attempt)
+        yield len(attempts) <= together.parties and together.wait()
+        yield execute(connection, sql)
+        yield from pay(context, payload, connection)
+
+    outbox = bank.outbox(script, retry=Retry(max_attempts=1))
+    async with single(tmp_path, outbox):
+        for handle in [await outbox.submit(bank.effect, number) for number in range(40)]:
+            await handle.result()
+    assert len(bank.payments()) == 40 < len(attempts)

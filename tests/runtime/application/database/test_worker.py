@@ -1,15 +1,19 @@
 """A database behind a `service` resource."""
 
+import asyncio
 from contextlib import closing
 
 import pytest
 
-from fencepost import CommandInvalid, ResourceUnavailable, StaleLeader, Worker, WrongCluster
+from fencepost import Command, CommandInvalid, ResourceUnavailable, StaleLeader, Wait, Worker, WrongCluster
+from fencepost.api.commands import CancelCommand
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 
 from ....resources.adapters import make_adapter
-from ..worker.processes import SECRET
+from ....waiting import eventually_async
+from ..worker.processes import SECRET, WorkerProcess
 from ..worker.serving import outbox_of, served, service
 from .support import NEW, OLD, attempt, outcome_of, using
 
@@ -67,6 +71,7 @@ async def test_workers_without_a_ledger_are_not_asked_about_one():
     async with service(outbox_of(lambda *_: None, "fenced"), "fenced") as leader:
         await leader.claim(OLD, "n1")
         assert (await leader.fence(), await leader.forget(OLD, "n1", 9, 9)) == ((OLD, "n1"), False)
+        assert not await leader._rule_out(OLD, "n1", attempt("a"))
         with pytest.raises(CommandInvalid, match="no ledger"):
             await leader.foreign_fence()
 
@@ -82,5 +87,77 @@ async def test_commands_wait_while_a_worker_cannot_reach_its_database(bank):
         await leader.claim(OLD, "n1")
     with pytest.raises(ResourceUnavailable, match="unable to open"):  # The leader repeats only a query that fails.
         await leader.query(attempt("a"))
+    with pytest.raises(ResourceUnavailable, match="unable to open"):
+        await leader._rule_out(OLD, "n1", attempt("a"))
     bank.path = path
     assert (await outcome_of(leader, attempt("a"))).status is AttemptStatus.SUCCEEDED
+
+
+async def test_a_call_that_arrives_after_it_was_ruled_out_applies_nothing(bank):
+    leader, slow = await through_worker(bank), await through_worker(bank)
+    await leader.claim(OLD, "n1")
+    assert await leader._rule_out(OLD, "n1", attempt("a"))
+    assert ((await outcome_of(slow, attempt("a"))).status, bank.payments()) == (AttemptStatus.NOT_ATTEMPTED, [])
+
+
+DYING = """
+import os, sqlite3, fencepost
+
+outbox = fencepost.Outbox()
+outbox.database("db", connect=lambda: sqlite3.connect("bank.db"))
+
+@outbox.around
+def die_after_the_commit(context):
+    yield
+    os._exit(1)
+
+@outbox.effect(resource="db", payload=list)
+def pay(context, death, connection):
+    connection.execute("INSERT INTO payments (id) VALUES ('a')")
+    if context.attempt > 1:
+        raise fencepost.Permanent("declined")
+    if "before the commit" in death:
+        os._exit(1)
+"""
+SERVICE = """
+[resources.db]
+kind = "service"
+url = "{}"
+secret_file = "../secret"
+guarantee = "fenced"
+max_attempts = {}
+backoff_max = "200ms"
+effects.pay = {{}}
+"""
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(
+    ("death", "attempts", "cancel", "state"),
+    [
+        ("before the commit", 1, False, "dead"),
+        ("before the commit", 9, False, "failed"),
+        ("before the commit", 9, True, "cancelled"),
+        ("after the commit", 9, True, "succeeded"),
+    ],
+)
+async def test_the_ledger_settles_a_command_whose_worker_died(bank, tmp_path, death, attempts, cancel, state):
+    (tmp_path / "effects.py").write_text(DYING)
+    (tmp_path / "secret").write_text(SECRET)
+    worker = WorkerProcess(tmp_path)
+    definitions = SERVICE.format(worker.url, attempts)
+    async with worker, LocalCluster(tmp_path / "cluster", nodes=["n1"], definitions=definitions) as cluster:
+        cluster.start()
+        await cluster.ready()
+        async with cluster.client(timeout_s=60) as client:
+
+            async def is_settled():
+                return (await client.get("a")).state == state
+
+            await client.submit(Command("a", "db", "pay", payload=[death]), wait=Wait.COMMITTED)
+            await asyncio.to_thread(worker.process.wait, 60)
+            if cancel:
+                await client.ask(CancelCommand("a"))
+            await worker.start()
+            await eventually_async(is_settled, within_s=30, what=state)
+    assert bank.payments() == ["a"] * (state == "succeeded")
