@@ -16,11 +16,13 @@ from typing import Any, Self, TypeVar
 from ...api.commands import CommandSummary
 from ...base.errors import ConfigurationError
 from ...base.times import Duration, moment_ns, seconds
+from ...runtime.application.definitions import source_of
 from ...runtime.application.outbox import Outbox
 from ...runtime.application.runtimes import runtime_on
 from ...runtime.sources.settings import create_table
 from .claims import DISPOSABLE, free_source, in_use, take_ledger
 from .cluster import Cluster
+from .django_databases import in_test_database
 from .draining import Drain
 
 T = TypeVar("T")
@@ -33,14 +35,18 @@ class OutboxRunner:
     loop. Nothing waits for a backoff or a rate limit. A command is stuck once it has failed ``attempts`` times in one
     drain, or if the drain takes longer than ``timeout_s``.
 
-    It creates the sources' tables. Raises :class:`ConfigurationError` if a real cluster has used one of them.
+    A source that names a database of Django reads its test database instead. The runner creates the sources' tables.
+    Raises :class:`ConfigurationError` if a real cluster has used one of them.
     """
 
     def __init__(self, outbox: Outbox, *, attempts: int = 5, timeout_s: Duration = 30) -> None:
         self._outbox = outbox
         self._attempts, self._timeout_s = attempts, seconds(timeout_s)
-        self._sources = outbox._source_settings()
-        _on_thread(self._take_sources())
+        with ExitStack() as stack:
+            self._tables = {name: in_test_database(name, table, stack) for name, table in outbox._sources.items()}
+            self._sources = {name: source_of(name, table) for name, table in self._tables.items()}
+            _on_thread(self._take_sources())
+            self._databases = stack.pop_all()
         cluster_id = f"{DISPOSABLE}-{uuid.uuid4().hex[:12]}"
         self._cluster = Cluster(1, outbox=lambda: outbox, cluster_id=cluster_id, election_timeout_s=60)
         self._cluster._claims = AsyncExitStack()  # The runner prepares the databases itself.
@@ -60,8 +66,9 @@ class OutboxRunner:
         """Put the clock back, and discard the commands and rows that have not run."""
         self._travel.close()
         self._loop.close()
-        while self._sources:
-            _on_thread(free_source(self._sources.popitem()[1], rows=True))
+        with self._databases:
+            while self._sources:
+                _on_thread(free_source(self._sources.popitem()[1], rows=True))
 
     async def _take_sources(self) -> None:
         for name, source in self._sources.items():
@@ -114,12 +121,13 @@ class OutboxRunner:
         runtime, defined = self._outbox._runtime, self._outbox._attached
         unlimited = {name: replace(it, dispatch=replace(it.dispatch, interval_ns=0)) for name, it in defined.items()}
         self._outbox._runtime, self._outbox._attached = runtime_on("node"), unlimited
+        tables, self._outbox._sources = self._outbox._sources, self._tables
         try:
             await self._cluster.start()
             drain = Drain(self._cluster.nodes["n1"]._running, self._attempts, self._reported)
             await drain.run(self._timeout_s)
         finally:
-            self._outbox._runtime, self._outbox._attached = runtime, defined
+            self._outbox._runtime, self._outbox._attached, self._outbox._sources = runtime, defined, tables
             await self._cluster.stop("n1", hand_over=False)
         return drain
 

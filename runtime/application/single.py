@@ -215,7 +215,8 @@ class SingleNode:
             server = self.node._started.server
             for name, source in self._outbox._source_settings().items():
                 if self._create_tables and name not in server.configuration.sources:
-                    await create_table(source)
+                    with suppress(FencepostError):  # The reload or the relay reports it, and other work goes on.
+                        await create_table(source)
             await server.reloader.extend(self._outbox._add_to)
             self._taken_in = revision
 

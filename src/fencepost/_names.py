@@ -105,7 +105,7 @@ from .runtime.sources.enqueue import (
     enqueue_cancel as enqueue_cancel,
     enqueue_cancel_async as enqueue_cancel_async,
 )
-from .runtime.sources.migrations import add_tables as add_tables
+from .runtime.application.migrations import add_tables as add_tables
 from .runtime.application.worker.app import Worker as Worker
 from .transport.client.api import Client as Client
 from .transport.client.backup import Backup as Backup

@@ -11,8 +11,10 @@ from urllib.request import urlopen
 
 import pytest
 
+from fencepost.cli.commands.processes.dev_sources import is_of_kept_directory
 from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.runtime.sources.table import Memory, Owner, Stamp
 
 from ..ledger import sqlite_ledger
 from ..waiting import eventually
@@ -189,7 +191,7 @@ def test_overtaken_data_dir_is_refused_with_the_command_that_revives_it(dev, tmp
     (tmp_path / "resources.toml").write_text(LEDGER + SOURCE.format(name="shop"))
     with dev(target, "--data-dir", "data") as node, closing(sqlite3.connect("shop.db", timeout=10)) as database:
         assert node.submit("credit", 5, "--id", "kept") == "succeeded"
-        # This is what a run without --data-dir leaves.
+        # This is what a run with a newer directory leaves.
         raised = "UPDATE fencepost_source SET incarnation = incarnation + 1000"
         database.isolation_level = None
         eventually(lambda: database.execute(raised).rowcount, within_s=30, what="the claim")
@@ -200,3 +202,27 @@ def test_overtaken_data_dir_is_refused_with_the_command_that_revives_it(dev, tmp
     with dev(target, "--data-dir", "data") as node:
         where = "--endpoints", node.printed["client"]
         assert run_json("command", "show", "kept", *where)[1]["state"] == "succeeded"
+
+
+@pytest.mark.parametrize("target", ["shop:outbox", "resources.toml"])
+def test_throw_away_node_follows_its_like_but_not_a_kept_directory(dev, tmp_path, target):
+    (tmp_path / "shop.py").write_text(SHOP.format(version="old"))
+    (tmp_path / "resources.toml").write_text(LEDGER + SOURCE.format(name="shop"))
+    path, claims = tmp_path / "shop.db", [[]]
+
+    def claim():
+        return sql(path, "SELECT incarnation FROM fencepost_source")
+
+    for flags in ((), (), ("--data-dir", "data")):
+        with dev(target, *flags) as node:
+            assert (f"Created the database {path}" in node.log.read_text()) == (claims == [[]])
+            eventually(lambda: claim() not in claims, within_s=30, what="the claim")
+            claims.append(claim())
+    with pytest.raises(AssertionError, match="would lose its rows"), dev(target):
+        pass
+    assert claim() == claims[-1]
+
+
+@pytest.mark.parametrize(("stamp", "kept"), [(None, False), (Stamp(), False), (Stamp("history"), True)])
+def test_claim_of_an_earlier_release_is_of_a_kept_directory_once_it_has_a_stamp(stamp, kept):
+    assert is_of_kept_directory(Memory(owner=Owner("dev", 1_790_000_000_123, 1), stamp=stamp)) == kept

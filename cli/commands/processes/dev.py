@@ -8,7 +8,6 @@ import re
 import shlex
 import signal
 import tempfile
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -24,13 +23,13 @@ from ....runtime.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSE
 from ....runtime.config.definitions import check_definitions
 from ....runtime.config.file import load
 from ....runtime.config.settings import SECTIONS, NodeConfiguration
-from ....runtime.sources.ownership import DEV_CLUSTER, check_owner
-from ....runtime.sources.settings import create_table
+from ....runtime.sources.ownership import check_owner
 from ....storage.directory.formatting import Identity
 from ....storage.directory.identity import ensure_identity
 from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, run_async, subcommand
 from .dev_module import CHILD_VARIABLE, run_child, supervise
+from .dev_sources import new_identity, prepare_sources
 from .node import serve
 
 DEFAULT_FILE = Path("resources.toml")
@@ -79,14 +78,13 @@ def dev(session: Session, path: Path | None, data_dir: Path | None, address: str
             raise ValueError("this node has no authentication, so it listens only on loopback")
     except ValueError as error:
         raise UsageProblem(f"--address: {error}") from error
-    # The user's databases outlive this node, and remember its cluster id and fencing token. So every new directory of
-    # `fencepost dev` gets the same cluster id with a higher incarnation. It can then take over a database from earlier
-    # runs, but a database that belongs to a real cluster refuses it.
-    new = Identity(DEV_CLUSTER, time.time_ns() // 1_000_000, "n1", os.urandom(16).hex(), ("n1",))
+    kept = data_dir is not None
     announce = partial(_announce, session, address, data_dir)
     target = str(path) if path and re.fullmatch(r"\w[\w.]*:[\w.]+", str(path)) and not path.exists() else ""
     if target and CHILD_VARIABLE in os.environ:
-        return run_child(session, target, address, new, partial(announce, target, "restarts when the code changes", []))
+        return run_child(
+            session, target, address, kept, partial(announce, target, "restarts when the code changes", [])
+        )
     with tempfile.TemporaryDirectory(prefix="fencepost-dev-", ignore_cleanup_errors=True) as folder:
         directory = (data_dir or Path(folder, "n1")).absolute()
         if target:
@@ -95,7 +93,7 @@ def dev(session: Session, path: Path | None, data_dir: Path | None, address: str
         if path is None and not DEFAULT_FILE.exists():
             definitions, payload = Path(folder, DEFAULT_FILE), _SAMPLE_PAYLOAD
             definitions.write_text(_SAMPLE, encoding="utf-8")
-        with ensure_identity(directory, new) as identity:
+        with ensure_identity(directory, new_identity(kept=kept)) as identity:
             node_file = _write_node_file(Path(folder), address, definitions, identity, directory)
         node = DevNode(session, node_file, definitions, identity if data_dir else None, announce)
         configuration = node.load()
@@ -153,11 +151,14 @@ class DevNode:
     async def run(self, configuration: NodeConfiguration, payload: str) -> int:
         from ....runtime.process.dedicated import run_node
 
-        await _create_sources(configuration)
+        await self._prepare_sources(configuration)
         if self._identity is not None:  # The directory is kept, and may have been overtaken.
             for source in configuration.sources.values():
                 await check_owner(source, self._identity, configuration.node.data_dir)
         return await run_node(configuration, companion=lambda: self._watch_definitions(configuration, payload))
+
+    async def _prepare_sources(self, configuration: NodeConfiguration) -> None:
+        await prepare_sources(self._session, configuration.sources.values(), kept=self._identity is not None)
 
     async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:
         """Print how to use the node, then reload it whenever the definitions change."""
@@ -184,7 +185,7 @@ class DevNode:
 
         render = self._session.render
         try:
-            await _create_sources(self.load())
+            await self._prepare_sources(self.load())
             async with Client([endpoint]) as client:
                 await client.reload(endpoint)
         except FencepostError as error:
@@ -219,8 +220,3 @@ def _announce(
         *(f"  {line}" for line in first),
     ]
     session.render.show_text("Dev", {"page": page, "client": client, "definitions": definitions, "next": first}, lines)
-
-
-async def _create_sources(configuration: NodeConfiguration) -> None:
-    for source in configuration.sources.values():
-        await create_table(source)

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from ....base.errors import ConfigurationError
 from ....base.forks import handle_signal
-from ....storage.directory.formatting import Identity
 from ...app import Session, run_async, schedule_exit
+from .dev_sources import new_identity, prepare_sources
 
 CHILD_VARIABLE = "FENCEPOST_DEV_CHILD"
 """Tells the command that it is the child, and names its data directory."""
@@ -81,8 +81,8 @@ def _modified(roots: list[Path]) -> dict[str, int]:
     return found
 
 
-def run_child(session: Session, target: str, address: str, new: Identity, announce: Callable[[], None]) -> int:
-    """Run the node until a signal arrives or the parent has gone. An empty data directory gets the identity ``new``."""
+def run_child(session: Session, target: str, address: str, kept: bool, announce: Callable[[], None]) -> int:
+    """Run the node until a signal arrives or the parent has gone. ``kept`` is whether its directory stays."""
     from ....runtime.application.worker.serving import load_outbox
     from ....runtime.embedding.node import Node
 
@@ -95,10 +95,11 @@ def run_child(session: Session, target: str, address: str, new: Identity, announ
         return _BROKEN_CODE
     data_dir = os.environ.pop(CHILD_VARIABLE)
     single = Node.single(data_dir, outbox=outbox, address=address, create_tables=True)
-    single._new = new
+    single._new = new_identity(kept=kept)
 
     async def run() -> int:
         stop = _stop_signal()
+        await prepare_sources(session, outbox._source_settings().values(), kept=kept)
         async with single:
             if single.node is None:
                 raise ConfigurationError(f"another process runs the node of {data_dir}", next_step="stop it first")

@@ -1,1 +1,1 @@
-"""A Django application whose migration creates the tables of a source. Add it to ``INSTALLED_APPS``."""
+"""A Django application whose migrations create fencepost's tables. Add it to ``INSTALLED_APPS``."""

@@ -1,6 +1,9 @@
-"""Gives the application its label, which would otherwise be ``django``, and prepares ``runserver``."""
+"""Gives the application its label, which would otherwise be ``django``, and prepares ``runserver`` and tests."""
+
+from typing import ClassVar
 
 from django.apps import AppConfig
+from django.conf import settings
 
 from ..runtime.application import hosts
 
@@ -8,7 +11,11 @@ from ..runtime.application import hosts
 class FencepostConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
     name = "fencepost.django"
     label = "fencepost"
+    database_names: ClassVar[dict[str, str]] = {}
+    """The name of each database, before a test run replaces it."""
 
     def ready(self) -> None:
+        for alias, database in settings.DATABASES.items():  # A test that changes INSTALLED_APPS calls this again.
+            self.database_names.setdefault(alias, str(database.get("NAME", "")))
         if hosts.is_reloader_parent():  # This process never imports wsgi.py.
             hosts.spare_child()

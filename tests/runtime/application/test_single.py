@@ -234,6 +234,40 @@ async def test_postgres_source_is_relayed_and_refuses_another_directory(tmp_path
         await shop.single("empty").__aenter__()
 
 
+@pytest.mark.slow
+async def test_definitions_after_the_start_are_taken_in_and_leave_other_resources_running(tmp_path, addresses):
+    shop, begun, go = Shop(tmp_path, addresses[0]), asyncio.Event(), asyncio.Event()
+    outbox = shop.outbox
+    async with shop.single():
+
+        @outbox.effect(resource="payments")
+        async def refund(context: EffectContext, order: int) -> int:
+            begun.set()
+            await go.wait()
+            return context.attempt
+
+        refunding = await outbox.submit(refund, 1)
+        await eventually_async(begun.is_set)
+        outbox.source("news", path=tmp_path / "news.db")
+        outbox.handlers("mail", guarantee="keyed")
+        send = outbox.effect("send", resource="mail", payload=int)(lambda context, number: number + 1)
+        assert await (await outbox.submit(send, 1)).result() == 2
+        with closing(sqlite3.connect(tmp_path / "news.db", timeout=10)) as database, database:
+            shop.charge.enqueue(database, 7)
+        await eventually_async(lambda: shop.calls, within_s=20)
+        go.set()
+        assert await refunding.result() == 1
+
+
+@pytest.mark.slow
+async def test_unusable_definition_after_the_start_is_reported_and_the_node_goes_on(tmp_path, addresses):
+    shop = Shop(tmp_path, addresses[0])
+    async with shop.single(), Client([client_address(addresses[0])]) as client:
+        shop.outbox.source("news", url_env="AN_UNSET_URL")
+        await (await shop.outbox.submit(shop.charge, 1)).result()
+        assert "AN_UNSET_URL" in str((await client.status()).configuration)
+
+
 def resolved(url):
     outbox = Outbox()
     outbox.source("app", url_env="URL", poll_s=2)

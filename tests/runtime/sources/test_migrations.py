@@ -11,7 +11,7 @@ from fencepost import ScopeToken, add_tables, enqueue
 from fencepost.guards import guard
 from fencepost.resources.postgres import tables as postgres_ledger
 from fencepost.resources.sqlite import tables as sqlite_ledger
-from fencepost.runtime.sources.migrations import TABLES
+from fencepost.runtime.application.migrations import TABLES
 
 from ...waiting import eventually_async
 
