@@ -164,7 +164,7 @@ def load_django_urls(wait_s: float | None = URLS_WAIT_S) -> None:
 # -- when it stops ----------------------------------------------------------------------------------
 
 
-def stop_before_exit(stop: Callable[[], None]) -> None:
+def stop_before_exit(stop: Callable[[], object]) -> None:
     """Call ``stop`` before this process ends, unless it is killed. It may be called several times, on any thread."""
 
     def at_exit() -> None:
@@ -189,7 +189,7 @@ def stop_before_exit(stop: Callable[[], None]) -> None:
             signal.signal(signal.SIGTERM, _terminate)
 
 
-def _after_uvicorn(server: Any, stop: Callable[[], None]) -> None:
+def _after_uvicorn(server: Any, stop: Callable[[], object]) -> None:
     """After its shutdown, uvicorn lets SIGTERM kill the process, so no exit function runs."""
     shutdown = server.shutdown
 
@@ -225,7 +225,7 @@ def _restore_sigterm() -> bool:
     return ours
 
 
-_AT_SIGTERM: PerProcess[list[Callable[[], None]]] = PerProcess(list, lambda _: _restore_sigterm())
+_AT_SIGTERM: PerProcess[list[Callable[[], object]]] = PerProcess(list, lambda _: _restore_sigterm())
 
 
 @cache
