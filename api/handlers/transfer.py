@@ -79,6 +79,10 @@ class TransferCalls:
         deadline_ns = self.loop.now() + int(request.limit_s * 1e9)
 
         def step_down(call: PendingCall) -> None:
+            raft = self.loop.raft
+            if raft.leader not in ("", raft.node_id):  # Another node has taken over during the drain.
+                call.answer(Leader(raft.leader, raft.current_term))
+                return
             sink = call.contained_sink(_TransferSink(self, call, may_be_reelected=True))
             self.loop.transfers.begun(sink, deadline_ns)
             self.loop.step_down("an operator asked for it")

@@ -276,7 +276,7 @@ class OutboxRules(Property):
             current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
             then = was
             if isinstance(made, Cancel) and current:
-                operation = replay.machine.by_id.get(made.operation_id) or operation  # It may have left the archive.
+                operation = replay.machine.commands.get(made.operation_id) or operation  # The archive gives copies.
                 then = _after_cancel(replay, entry, made, operation, was)
             elif isinstance(made, Discard) and was.state is CommandState.DEAD:
                 then = was._replace(state=CommandState.FAILED)

@@ -89,6 +89,18 @@ def test_leader_that_steps_down_by_choice_finishes_its_calls_and_starts_no_more(
         assert (new.record("mail").state, new.resource.batches) == ("succeeded", [["next"]])
 
 
+def test_step_down_reports_a_leader_that_took_over_during_the_drain():
+    with mail_and_bank() as world:
+        old = start_a_mail(world)
+        request = world.call(old, "cluster.step_down")
+        world.advance(0.1)
+        world.isolate(old.name)
+        new = world.leader(other_than=old.name)
+        world.heal()
+        world.until(lambda: world.heard(request))
+        assert world.connection.replies[request]["leader"] == new.name
+
+
 def test_call_that_hangs_delays_a_step_down_only_for_a_while():
     with mail_and_bank() as world:
         old = start_a_mail(world)
