@@ -1,11 +1,14 @@
 """Sources and direct submission beside pgqueuer and DBOS, on one PostgreSQL server with durable commits.
 
     python -m benchmarks.sources [relay] [direct] [notify] [backlog] [--rounds 3] [--seconds 2] [--rows 1000000]
+                                 [--keep-rows 1d]
 
 relay    64 writers each commit an order and its job in one transaction; and the latency of one when idle
 direct   64 callers enqueue jobs, each waiting until its job is durable
 notify   the writers' commit rate with no trigger, with the trigger as installed, and if every commit notified
 backlog  a node's memory while rows wait for a stalled resource, and the latency of other rows meanwhile
+
+relay also measures tables of 0.4.0, which get no stamps, and with --keep-rows a source that keeps its rows.
 
 The job is one row into PostgreSQL. A rate runs from the first call until the last job has committed, and every
 run checks that each job has exactly one row. Latency runs from sending COMMIT to the commit of the job's row.
@@ -36,6 +39,7 @@ from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.runtime.sources.postgres import SCHEMA
+from fencepost.runtime.sources.table import MEMORY_COLUMNS
 
 from .job_queues import Enqueue, dbos, pgqueuer
 from .rounds import alternate, machine
@@ -72,8 +76,12 @@ async def insert(connection: Connection, number: int) -> None:
 
 
 @asynccontextmanager
-async def relayed(url: str, connections: list[Connection]) -> AsyncIterator[Enqueue]:
-    async with cluster(url, SOURCE.format(url=url)):
+async def relayed(
+    url: str, connections: list[Connection], more: str = "", stamps: bool = True
+) -> AsyncIterator[Enqueue]:
+    for column in () if stamps else MEMORY_COLUMNS:
+        await connections[0].execute(f"ALTER TABLE fencepost_source DROP COLUMN {column}")
+    async with cluster(url, SOURCE.format(url=url) + more):
         yield insert
 
 
@@ -162,7 +170,9 @@ class Bench:
             return await measure(wrap(enqueue))
 
     async def relay(self) -> None:
-        systems = {"pgqueuer": pgqueuer, "fencepost": relayed}
+        systems = {"pgqueuer": pgqueuer, "fencepost": relayed, "no stamps": partial(relayed, stamps=False)}
+        if self.arguments.keep_rows:
+            systems["keep_rows"] = partial(relayed, more=f'keep_rows = "{self.arguments.keep_rows}"\n')
         for title, measure in ((f"{CALLERS} writers, jobs/s", self.rate), ("idle, p50 ms", self.idle_ms)):
             await self.compare(f"commit to effect, {title}", partial(self.alone, measure, wrap=with_order), systems)
 
@@ -213,6 +223,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--keep-rows", metavar="DURATION", help="with 1s, the figure includes pruning")
     arguments = parser.parse_args()
     if not set(arguments.parts) <= set(parts):
         parser.error(f"the parts are {', '.join(parts)}")

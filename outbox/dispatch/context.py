@@ -32,6 +32,9 @@ class Guard(Protocol):
     def hold(self, token: FencingToken) -> Cause | None:
         """Why the leader with this token must not use any resource, or end commands at their deadlines."""
 
+    def prunable(self, below: int) -> int:
+        """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""
+
     def claim_refused(self, name: str, step_down: Callable[[], None]) -> None:
         """A resource has refused this leader's claim. The guard calls ``step_down``, unless it begins a hold."""
 

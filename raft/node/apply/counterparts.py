@@ -35,6 +35,16 @@ class Disagreement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the evidence may have been overwritten, so that a comparison which finds nothing does not end this."""
 
 
+class Forgetting(Struct, frozen=True, array_like=True):
+    """Delays the pruning of ledgers, which must recognise every command that a restore can read from kept rows."""
+
+    prunable: int = 0
+    """The commands below this log index were forgotten at least ``keep_rows`` ago."""
+    next: int = 0
+    since_ns: int = 0
+    """The commands below ``next`` were forgotten by this time."""
+
+
 class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
     history: str = ""
     """The name under which the source knows this log."""
@@ -45,6 +55,7 @@ class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The serial of a stamp that the source is known to have stored."""
     taken: int = 0
     """How many rows the source has deleted with stamps up to ``issued``."""
+    forgetting: Forgetting | None = None
     disagreements: tuple[Disagreement, ...] = ()
     accepted: tuple[str, ...] = ()
     """The evidence of the disagreements that an operator accepted last."""

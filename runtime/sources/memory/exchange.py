@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from ....base.errors import ConfigurationError
+from ....base.errors import ConfigurationError, NotLeader
 from ....outbox.dispatch.tenure import Tenure
 from ....raft.node.apply.counterparts import Counterpart, Loss
 from ..table import Memory, Owner, Row, Stamp, Table, TableChanged, run_on
@@ -72,7 +72,7 @@ class Exchange:
             await table.claim(owner, effects, memory)
             if restored:
                 await self.settle(table, [], [], await self.issue(table, 0))
-        except TableChanged:
+        except (TableChanged, NotLeader):  # Neither says that the source is unavailable.
             raise
         except Exception:
             self._node_loop.call_soon_threadsafe(self._compared, False)
@@ -201,6 +201,7 @@ class Exchange:
             issued=serial,
             confirmed=min(record.confirmed, stored.serial),
             taken=stamp.taken,
+            forgetting=self._records.forgetting(record, self.keep_ns) if self.keep_ns else None,
             disagreements=tuple(replace(each, lasting=True) for each in record.disagreements),
         )
         await self._records.commit(self._tenure, self._key, record, deferred=deferred)

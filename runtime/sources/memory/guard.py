@@ -10,7 +10,7 @@ from ....outbox.dispatch.context import MOMENTARY
 from ....outbox.state.machine import OutboxMachine
 from ....outbox.status import Cause
 from ....raft.node.loop import RaftLoop
-from .records import Records
+from .records import Records, source_key
 
 FIRST_ANSWER_S = 2
 """How long a leader waits, after a start of all nodes, for a source that neither answers nor fails."""
@@ -63,6 +63,12 @@ class DispatchGuard:
             if succeeded:
                 self.unread.discard(name)
             self._loop.wake()
+
+    def prunable(self, below: int) -> int:
+        for name in self._keeping:
+            record = self._records.applied.get(source_key(name))
+            below = min(below, record.forgetting.prunable if record and record.forgetting else 0)
+        return below
 
     def claim_refused(self, name: str, step_down: Callable[[], None]) -> None:
         self._records.claim_refused(name, step_down)

@@ -50,7 +50,7 @@ class KeptRows:
         cancels: dict[str, Kept] = {}
         blocked: set[tuple[str, str]] = set()
         while page := await table.kept(since, offered, last):
-            last, commands = page[-1], []
+            last, commands = page[-1], list[Kept]()
             for kept in page:
                 name = kept.row.operation_id
                 if kept.row.is_cancellation or (kept.error or "").startswith(CANCELLED):

@@ -31,7 +31,7 @@ from ....outbox.status import Cause
 from ....raft.core.entry import EntryKind
 from ....raft.core.level import LevelTooLow
 from ....raft.node.apply.cluster import encode_change
-from ....raft.node.apply.counterparts import Counterpart, Disagreement, Loss, SetCounterpart
+from ....raft.node.apply.counterparts import Counterpart, Disagreement, Forgetting, Loss, SetCounterpart
 from ....raft.node.loop import RaftLoop
 from ....storage.directory.identity import DataDirectory
 from ..table import Owner
@@ -153,6 +153,12 @@ class Records:
             inherited += len(pending) - sum(1 for _ in newer)
         owner = Owner(self._directory.cluster_id, *tenure.token)
         return Log(owner, record, self._loop.applier.last_applied, inherited)
+
+    def forgetting(self, record: Counterpart, keep_ns: int) -> Forgetting:
+        last, now_ns = record.forgetting or Forgetting(), self._effects.now_ns()
+        return (
+            last if now_ns < last.since_ns + keep_ns else Forgetting(last.next, self._machine.remembers_from(), now_ns)
+        )
 
     def has_work_from_before(self, time_ns: int) -> bool:
         return any(next(iter(each.values())).submitted_ns < time_ns for each in self._machine.pending.values() if each)

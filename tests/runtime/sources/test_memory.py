@@ -8,6 +8,8 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.base.errors import NotFound, ResourceUnavailable
+from fencepost.outbox.dispatch import pruning
+from fencepost.outbox.state import retention
 from fencepost.runtime.sources.memory import exchange, guard
 from fencepost.runtime.sources.memory.exchange import Exchange
 from fencepost.runtime.sources.memory.kept import KeptRows
@@ -297,6 +299,35 @@ async def test_restore_waits_for_kept_rows_and_counts_those_that_were_pruned(sho
         shop.execute("ALTER TABLE hidden RENAME TO fencepost_source")
         await eventually_async(lambda: sorted(shop.charged) == list(range(1, 1201)))
         assert "lacks 1 rows" in (await finding(shop)).message
+
+
+@only_sqlite
+async def test_ledger_recognises_kept_rows_that_the_cluster_had_forgotten(shop, monkeypatch):
+    monkeypatch.setattr(pruning, "ROUND", 1)
+    monkeypatch.setattr(retention, "COUNT_AGE_NS", 1)
+    shop.execute("CREATE TABLE books(id)")
+    books = BOOKS.format(keys=shop.keys) + "[outbox]\nretention_count = 1\n"
+
+    async def book(name):
+        await take(shop, name, resource="books", lane="a")
+        await eventually_async(lambda: (name,) in shop.execute("SELECT id FROM books").fetchall())
+
+    async with shop.node(KEEP + books) as node:
+        await shop.status(state="active")
+        await back_up(shop)
+        for name in "abcde":
+            await book(name)
+        assert node._started.server.machine.forgotten
+    await restore(shop)
+    async with shop.node(KEEP + books):
+        await book("f")
+    assert shop.execute("SELECT group_concat(id, '') FROM books").fetchall() == [("abcdef",)]
+    async with shop.node('keep_rows = "1ms"\n' + books):
+        for name in "ghijk":
+            await book(name)
+        await eventually_async(
+            lambda: not shop.execute("SELECT 1 FROM fencepost_operations WHERE operation_id = 'a'").fetchall()
+        )
 
 
 @only_sqlite
