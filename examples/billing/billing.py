@@ -19,7 +19,7 @@ engine = create_async_engine(os.environ.setdefault("DATABASE_URL", "sqlite+aiosq
 Session = async_sessionmaker(engine)
 
 outbox = Outbox()
-outbox.source("app", url_env="DATABASE_URL")
+outbox.source("app", url_env="DATABASE_URL", keep_rows=timedelta(days=7))
 # The default of ten attempts can be used up during one bad release. These last for about eight hours.
 outbox.database("db", connect=Session, retry=Retry(max_attempts=2000))
 outbox.handlers("stripe", guarantee="keyed")

@@ -21,6 +21,7 @@ from operator import attrgetter
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...raft.core.level import LevelTooLow
+from ..capabilities import capabilities
 from ..resource import Guarantee
 from ..state.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
 from ..state.command_state import CommandState
@@ -82,8 +83,10 @@ class UnrecordedAttempts:
         now_ns = self._context.node_loop.cluster_time_ns() + self._context.node_loop.time_uncertainty_ns()
         unmarked = (each for each in commands if each.state not in AT_REST and not each.maybe_applied)
         due = sorted((each for each in unmarked if each.not_before_ns <= now_ns), key=_resource)
-        for _, group in groupby(due, _resource):
-            self._mark(list(group))
+        for name, group in groupby(due, _resource):
+            # They have new positions, so a resource that deduplicates by position would not recognise them.
+            managed = self._context.resources.get(name)
+            self._mark(list(group), in_doubt=bool(managed and capabilities(managed.resource).dedupes_by_position))
 
     def pump(self) -> None:
         if self._held and self._context.machine.level >= 3:
@@ -113,24 +116,24 @@ class UnrecordedAttempts:
         if doubt is Doubt.EARLIER_LEADER and not was_fenced(machine, command):
             self._mark([command])
 
-    def _mark(self, commands: list[CommandRecord]) -> None:
+    def _mark(self, commands: list[CommandRecord], *, in_doubt: bool = False) -> None:
         """Propose entries that mark these commands as possibly applied. The commands must all belong to
         one resource.
         """
         for first in range(0, len(commands), MARKED_AT_ONCE):
             part = commands[first : first + MARKED_AT_ONCE]
-            propose(self._context.node_loop, *self._entries(part), applied=partial(self._marked, part))
+            propose(self._context.node_loop, *self._entries(part, in_doubt), applied=partial(self._marked, part))
 
-    def _entries(self, commands: list[CommandRecord]) -> list[OutboxEntry]:
+    def _entries(self, commands: list[CommandRecord], in_doubt: bool) -> list[OutboxEntry]:
         name, token = commands[0].resource, self._token
         active, managed = self._context.machine.tokens.get(name), self._context.resources.get(name)
         # It is safe if the guarantee found here is unknown or outdated, because the dispatcher itself never repeats a
         # command at a naked resource.
         guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
-        naked = guarantee == Guarantee.NAKED
+        in_doubt |= guarantee == Guarantee.NAKED
         if self._context.machine.level >= 3:
-            return [Uncertain(name, token, [each.index for each in commands], naked)]
-        verdict = AttemptVerdict.IN_DOUBT if naked else AttemptVerdict.NO_RESPONSE
+            return [Uncertain(name, token, [each.index for each in commands], in_doubt)]
+        verdict = AttemptVerdict.IN_DOUBT if in_doubt else AttemptVerdict.NO_RESPONSE
         attempts = [DispatchRow(each.index, each.attempt + 1) for each in commands]
         outcomes = [OutcomeRow(*attempt, verdict, b"", UNRECORDED, 0) for attempt in attempts]
         return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]

@@ -82,6 +82,7 @@ class Cancellations:
         self.notes.update(notes)
         try:
             await self._cancel(list(notes))
+            await self._cancel_archived(list(notes))
         finally:
             for name in notes:
                 self.notes.pop(name, None)

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import asdict, dataclass
+from datetime import timedelta
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -14,7 +15,7 @@ from .models import Order
 PROVIDER = "http://127.0.0.1:7402"
 
 outbox = Outbox()
-outbox.source("shop", url_env="DATABASE_URL")
+outbox.source("shop", url_env="DATABASE_URL", keep_rows=timedelta(days=7))
 # The default of ten attempts can be used up during one bad release. These last for about eight hours.
 outbox.database("db", connect=lambda: connection, retry=Retry(max_attempts=2000))
 outbox.handlers("payments", guarantee="keyed")

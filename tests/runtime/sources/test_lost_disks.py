@@ -24,18 +24,19 @@ wait_for_cancellations = true
 {keys}
 [resources.cards.effects.charge]
 sql = "INSERT INTO charges(name, lane) VALUES (:operation_id, :lane)"
-[resources.cards.effects.renew]
-sql = '''
-INSERT INTO charges(name, lane) VALUES (:operation_id, '');
-INSERT INTO fencepost_outbox(operation_id, resource, effect, not_before)
-    SELECT 'renew-' || count(*), 'cards', 'renew', {soon} FROM charges WHERE name LIKE 'renew-%'
-'''
 """
+# Each renewal enqueues the next one in its own transaction.
+NEXT = """INSERT INTO fencepost_outbox(operation_id, resource, effect, not_before)
+    SELECT 'renew-' || count(*), 'cards', 'charge', {} FROM charges WHERE name LIKE 'renew-%';"""
+TRIGGER = "CREATE TRIGGER renew AFTER INSERT ON charges FOR EACH ROW WHEN (NEW.name LIKE 'renew-%')"
+IN_SQLITE = f"""{TRIGGER} BEGIN {NEXT.format("datetime('now', '+1 second')")} END"""
+IN_POSTGRES = f"""CREATE FUNCTION renew() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN {NEXT.format("now() + interval '0.5 s'")} RETURN NULL; END $$; {TRIGGER} EXECUTE FUNCTION renew()"""
 
 
 async def test_no_order_is_lost_or_charged_twice(shop):
     shop.execute(f"CREATE TABLE charges(id {'serial' if shop.url else 'integer'} PRIMARY KEY, name text, lane text)")
-    soon = "now() + interval '0.2 s'" if shop.url else "datetime('now', '+1 second')"
+    shop.execute(IN_POSTGRES if shop.url else IN_SQLITE)
     backup, first, second = str(shop.folder / "backup"), ORDERS // 3, 2 * ORDERS // 3
 
     def order(numbers, connection):
@@ -53,11 +54,11 @@ async def test_no_order_is_lost_or_charged_twice(shop):
     async def cli(*words):
         return (await asyncio.to_thread(run, *map(str, words))).exit_code
 
-    async with LocalCluster(shop.folder / "c", definitions=DEFINITIONS.format(keys=shop.keys, soon=soon)) as cluster:
+    async with LocalCluster(shop.folder / "c", definitions=DEFINITIONS.format(keys=shop.keys)) as cluster:
         cluster.start()
         await cluster.ready()
         endpoints = "--endpoints", ",".join(cluster.endpoints.values())
-        shop.insert("{}", operation_id="renew-0", effect="renew", lane="")
+        shop.insert("{}", operation_id="renew-0", lane="")
         await asyncio.to_thread(order, range(first), shop.connect())
         due = datetime.now(UTC) + timedelta(seconds=20)
         schedule(range(20))

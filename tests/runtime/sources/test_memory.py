@@ -326,8 +326,26 @@ async def test_ledger_recognises_kept_rows_that_the_cluster_had_forgotten(shop, 
         for name in "ghijk":
             await book(name)
         await eventually_async(
-            lambda: not shop.execute("SELECT 1 FROM fencepost_operations WHERE operation_id = 'a'").fetchall()
+            lambda: not shop.execute("SELECT 1 FROM fencepost_operations WHERE operation_id = 'f'").fetchall()
         )
+
+
+@only_postgres
+async def test_kept_row_is_not_repeated_at_a_resource_that_knows_only_positions(shop):
+    shop.execute("CREATE TABLE books(id text)")
+    books = KEEP + BOOKS.format(keys=shop.keys + 'dedupe = "ordered-lane"\nlane_results = 1\nbatch_limit = 1')
+    async with shop.node(books):
+        await shop.status(state="active")
+        await back_up(shop)
+        for name in "abde":
+            await take(shop, name, resource="books", lane="a")
+        await reaches(shop, "e", "succeeded")
+    await restore(shop)
+    async with shop.node(books):
+        await take(shop, "c", resource="books", lane="other")
+        await reaches(shop, "c", "succeeded")
+        await reaches(shop, "a", "in-doubt")
+    assert shop.execute("SELECT count(*) FROM books").fetchone() == (5,)
 
 
 @only_sqlite
