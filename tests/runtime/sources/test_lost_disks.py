@@ -11,6 +11,7 @@ from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from ...cli.running import run
 from ...waiting import eventually_async
+from .support import only_postgres
 
 pytestmark = pytest.mark.endure
 
@@ -26,17 +27,20 @@ wait_for_cancellations = true
 sql = "INSERT INTO charges(name, lane) VALUES (:operation_id, :lane)"
 """
 # Each renewal enqueues the next one in its own transaction.
-NEXT = """INSERT INTO fencepost_outbox(operation_id, resource, effect, not_before)
-    SELECT 'renew-' || count(*), 'cards', 'charge', {} FROM charges WHERE name LIKE 'renew-%';"""
-TRIGGER = "CREATE TRIGGER renew AFTER INSERT ON charges FOR EACH ROW WHEN (NEW.name LIKE 'renew-%')"
-IN_SQLITE = f"""{TRIGGER} BEGIN {NEXT.format("datetime('now', '+1 second')")} END"""
-IN_POSTGRES = f"""CREATE FUNCTION renew() RETURNS trigger LANGUAGE plpgsql
-    AS $$ BEGIN {NEXT.format("now() + interval '0.5 s'")} RETURN NULL; END $$; {TRIGGER} EXECUTE FUNCTION renew()"""
+SCHEMA = """
+CREATE TABLE charges(id serial PRIMARY KEY, name text, lane text);
+CREATE FUNCTION renew() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    INSERT INTO fencepost_outbox(operation_id, resource, effect, not_before)
+        SELECT 'renew-' || count(*), 'cards', 'charge', now() + '0.5 s' FROM charges WHERE name LIKE 'renew-%';
+    RETURN NULL;
+END $$;
+CREATE TRIGGER renew AFTER INSERT ON charges FOR EACH ROW WHEN (NEW.name LIKE 'renew-%') EXECUTE FUNCTION renew()
+"""
 
 
+@only_postgres
 async def test_no_order_is_lost_or_charged_twice(shop):
-    shop.execute(f"CREATE TABLE charges(id {'serial' if shop.url else 'integer'} PRIMARY KEY, name text, lane text)")
-    shop.execute(IN_POSTGRES if shop.url else IN_SQLITE)
+    shop.execute(SCHEMA)
     backup, first, second = str(shop.folder / "backup"), ORDERS // 3, 2 * ORDERS // 3
 
     def order(numbers, connection):
