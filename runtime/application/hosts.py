@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from typing import Any
 
@@ -44,6 +44,7 @@ def start_where_served(start: Callable[[], None]) -> None:
     if uwsgi := _uwsgi():
         if not uwsgi.has_threads:
             raise ConfigurationError("uWSGI runs no threads, and the node needs one", next_step="add --enable-threads")
+        start = partial(_without_signals, start)
         if not (uwsgi.worker_id() or uwsgi.mule_id() or uwsgi.i_am_the_spooler()):
             _in_uwsgi_workers(uwsgi, start)
             return
@@ -58,6 +59,19 @@ def start_where_served(start: Callable[[], None]) -> None:
 def _uwsgi() -> Any:
     module = sys.modules.get("uwsgi")
     return module if hasattr(module, "worker_id") else None
+
+
+def _without_signals(start: Callable[[], None]) -> None:
+    """Keep the master's signals from the node's threads, which inherit this mask.
+
+    A uWSGI worker exits inside its signal handler. Ctrl-C reaches it twice, and the second signal would go to another
+    thread, which would end the process while the first still stops the node.
+    """
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGHUP))
+    try:
+        start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _in_uwsgi_workers(uwsgi: Any, start: Callable[[], None]) -> None:
