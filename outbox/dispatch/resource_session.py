@@ -111,7 +111,8 @@ class ResourceSession:
         """Fill the queue from the replicated state. Commands that arrive meanwhile are added by further passes."""
         self.filling, machine = True, self._context.machine
         if (token := self._authority.token).incarnation > 1 and is_queryable(self.resource):
-            self.dispatcher.restored = RestoredLanes(self._context, token, self.dispatcher.queue, self.resolver)
+            queue = self.dispatcher.queue
+            self.dispatcher.restored = RestoredLanes(self._context, self.name, token, queue, self.resolver)
         blocks = self._managed.definition.dispatch.on_dead is OnDead.BLOCK
         for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
             for command in part:
@@ -230,6 +231,7 @@ class ResourceSession:
             overdue_call=self.resource._overdue_call() if isinstance(self.resource, Capabilities) else "",
             unread_source=context.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
+            restored_lane=self.dispatcher.restored.held_since(now_ns - LATELY_NS) if self.dispatcher.restored else "",
             obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
         )
 

@@ -10,9 +10,10 @@ Nothing here is replicated. The commands behind a passed one wait for it, so the
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 
 from ...base.token import FencingToken
 from ...base.units import SECOND
@@ -24,12 +25,15 @@ from .choosing.queue import DispatchQueue
 from .context import EffectsContext
 from .in_doubt import ASK_AGAIN_S, InDoubtResolver
 
+_position = attrgetter("lane_position")
+
 
 @dataclass(slots=True)
 class _Lane:
     held: list[CommandRecord]
     """The commands that were taken from the queue. The lane stays busy until they are released."""
     unasked: list[CommandRecord]
+    since_ns: int
     has_moved_on: bool = False
     """Whether a command behind all of ``unasked`` was applied."""
     failed_ns: int = 0
@@ -39,29 +43,46 @@ class RestoredLanes:
     """Makes one query at a time. A lane whose query fails waits, and the others go on."""
 
     def __init__(
-        self, context: EffectsContext, token: FencingToken, queue: DispatchQueue, resolver: InDoubtResolver
+        self,
+        context: EffectsContext,
+        resource: str,
+        token: FencingToken,
+        queue: DispatchQueue,
+        resolver: InDoubtResolver,
     ) -> None:
         self._loop, self._queue, self._resolver = context.node_loop, queue, resolver
         self._start = incarnation_start(context.machine, *token, self._loop.cluster_time_ns())
-        self._lanes: dict[str, _Lane | None] = {}
-        """The lanes that had inherited commands. None stands for one that needs no more queries."""
+        self._seen: set[str] = set()
+        self._held: dict[str, _Lane] = {}
+        self._settled = defaultdict[str, list[CommandRecord]](list)
+        """Recent successes by lane. A query may have settled a cancelled or expired command ahead of its turn."""
+        for each in context.machine.ended:
+            if each.resource == resource and each.state is CommandState.SUCCEEDED and self._is_inherited(each):
+                self._settled[each.lane].append(each)
         self._to_ask, self._to_repeat = deque[_Lane](), deque[_Lane]()
         self._asking = False
         self.passed: set[int] = set()
         """The lane positions of the passed commands. A redrive gives a command a new position."""
 
     def holds(self, lane: str) -> bool:
-        return self._lanes.get(lane) is not None
+        return lane in self._held
+
+    def held_since(self, time_ns: int) -> str:
+        """A lane that has been held since this time or longer; empty if there is none."""
+        name = next(iter(self._held), "")
+        return name if name and self._held[name].since_ns <= time_ns else ""
 
     def admit(self, commands: list[CommandRecord]) -> list[CommandRecord]:
         """Of the commands that were taken from the queue, return those that may start, and hold the others."""
         for name in [each.lane for each in commands if each.lane and self._is_inherited(each)]:
-            if name not in self._lanes:
+            if name not in self._seen:
                 held = [each for each in commands if each.lane == name]
-                lane = _Lane(held, list(filter(self._is_inherited, (*held, *self._queue.waiting_in(name)))))
-                self._lanes[name] = None
+                settled = [each for each in self._settled.pop(name, ()) if _position(each) > _position(held[0])]
+                inherited = filter(self._is_inherited, (*held, *self._queue.waiting_in(name), *settled))
+                lane = _Lane(held, sorted(inherited, key=_position), self._loop.cluster_time_ns())
+                self._seen.add(name)
                 if len(lane.unasked) > 1:
-                    self._lanes[name] = lane
+                    self._held[name] = lane
                     self._to_ask.append(lane)
         return [each for each in commands if not self.holds(each.lane)]
 
@@ -96,5 +117,5 @@ class RestoredLanes:
         if len(lane.unasked) > (0 if lane.has_moved_on else 1):
             self._to_ask.append(lane)
         else:
-            self._lanes[command.lane] = None
+            del self._held[command.lane]
             self._queue.release(lane.held)

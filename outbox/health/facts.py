@@ -51,6 +51,8 @@ class DispatchFacts:
     unread_source: str
     """A source that has to be read for cancellations before a due command may start."""
     undefined_effect: str
+    restored_lane: str = ""
+    """A lane that has been waiting for the queries that follow a restore."""
     obstacle: CommandRecord | None
     """A blocked or failing command that keeps a due command of its lane waiting."""
 

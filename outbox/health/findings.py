@@ -136,6 +136,9 @@ def _hindrances(name: str, seen: DispatchFacts) -> Iterator[Finding]:
     if effect := seen.undefined_effect:
         message = f"commands wait for the effect {effect!r}, which the leader does not define"
         yield found("undefined", message, "define the effect and reload, or cancel the commands")
+    if lane := seen.restored_lane:
+        message = f"lane {lane!r} waits until queries have shown how far it had got before the restore"
+        yield found("blocked-lane", message, "wait; if the leader logs query_failed, repair the query")
     if command := seen.obstacle:
         cause, message = "blocked-lane", f"lane {command.lane!r} waits for {_named(command)} ({command.state})"
     elif command := seen.calls.turned_away:

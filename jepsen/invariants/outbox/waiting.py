@@ -75,6 +75,8 @@ class BoundedWait(Property):
                 for command in commands:
                     if command.not_before_ns and world.database and world.database.failing:
                         continue  # A scheduled command waits until the table has been read for cancellations.
+                    if _waits_to_run_apart(leader, command):
+                        continue
                     if resource.inner.would_apply(attempt_of(command, command.attempt + 1, 0)):
                         self._count(waits, command.operation_id, COMMAND_WAIT_NS, f"would succeed at {name}")
         if world.database is not None and not world.database.failing and world.submitted:
@@ -198,13 +200,14 @@ class HonestHealth(Property):
                 lanes.setdefault(each.lane or each.index, []).append(each)
         queued = spec.dispatch.interval_ns or client.under_way >= (spec.dispatch.concurrency or spec.concurrency)
         for first, *behind in lanes.values():
+            apart = _waits_to_run_apart(leader, first)
             if first.not_before_ns > now_ns or 0 < first.deadline_ns <= now_ns or first.cancel_ns:
                 pass  # The command itself is not due, or is being withdrawn.
             elif first.operation_id in self._turned_away and first.state not in AT_REST:
                 yield f"{first.operation_id!r} has been turned away"
             elif first.state in _STARTABLE and first.effect not in spec.effects:
                 yield f"{first.operation_id!r} has waited for its effect"
-            elif first.state in _STARTABLE and first.next_try_ns <= now_ns and not queued:
+            elif first.state in _STARTABLE and first.next_try_ns <= now_ns and not (queued or apart):
                 yield f"{first.operation_id!r} has waited for attempt {first.attempt + 1}"
             blocks = first.state in (CommandState.DEAD, CommandState.IN_DOUBT) or first.next_try_ns > now_ns
             if blocks and behind and not queued and max(first.not_before_ns, behind[0].not_before_ns) <= now_ns:
@@ -213,6 +216,15 @@ class HonestHealth(Property):
 
 def _failed_ns(command: CommandRecord) -> int:
     return next(row.time_ns for row in reversed(command.history) if row.state != CommandState.DISPATCHED)
+
+
+def _waits_to_run_apart(leader: SimNode, command: CommandRecord) -> bool:
+    """Whether the command was interrupted twice, and another such command is running (docs/lifecycle.md)."""
+    others = (each for pending in leader.machine.pending.values() for each in pending.values())
+    return command.lost_attempts >= 2 and any(
+        each.lost_attempts >= 2 and each.state is CommandState.DISPATCHED and each.token == leader.effects.token
+        for each in others
+    )
 
 
 def _is_idle(leader: SimNode) -> bool:

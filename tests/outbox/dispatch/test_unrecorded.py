@@ -295,6 +295,16 @@ def test_command_that_its_lane_has_passed_is_not_executed_after_a_restore(guaran
         world.until(lambda: executed(world)[-1] == "withdrawal")
 
 
+def test_next_leader_knows_of_a_later_command_that_was_settled_ahead_of_its_turn():
+    with bank() as world:
+        new = lose_a_rejection(world)
+        assert "succeeded" in world.error(new, "command.cancel", id="deposit").message
+        world.reelect(new)
+        world.reply(world.active_leader(), "resource.resume", name="ledger")
+        world.settle()
+        assert new.record("withdrawal").state == "dead"
+
+
 def test_restored_lane_waits_alone_while_its_queries_fail():
     with bank() as world:
         new = lose_a_rejection(world)
@@ -304,6 +314,7 @@ def test_restored_lane_waits_alone_while_its_queries_fail():
         world.advance(7)
         assert (new.resource.batches, len(new.resource.asked)) == ([["other"]], 2)
         assert "before the restore" in world.reply(new, "command.get", id="deposit")["explanation"]
+        assert "lane 'ada' waits until queries" in str(world.reply(new, "status")["findings"])
         new.resource.query_fails = None
         world.settle()
         assert new.record("withdrawal").state == "dead"
