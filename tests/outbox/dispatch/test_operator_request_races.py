@@ -203,8 +203,7 @@ def cancelled_while_its_resource_is_asked(
     meanwhile()
     gate.set_result(None)
     world.until(lambda: world.heard(request))
-    assert request not in world.connection.replies, world.connection.replies[request]
-    return world.connection.errors[request]
+    return world.connection.errors.get(request) or world.connection.replies[request]
 
 
 def test_cancel_fails_if_term_changes_during_the_query() -> None:
@@ -220,9 +219,12 @@ def test_cancel_fails_if_term_changes_during_the_query() -> None:
         assert not leader.record("a").cancel_ns
 
 
-def test_cancel_fails_if_command_goes_in_doubt_during_the_query() -> None:
+@pytest.mark.parametrize("level", [4, 5])
+def test_command_that_goes_in_doubt_during_the_query_keeps_its_cancel_request_from_level_5(level: int) -> None:
     spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=S // 2), queryable=True)
-    with World(spec) as world:
+    world = World(spec)
+    world.level = level
+    with world:
         leader = world.active_leader()
         unanswered(world, leader)
 
@@ -230,8 +232,9 @@ def test_cancel_fails_if_command_goes_in_doubt_during_the_query() -> None:
             world.reply(leader, "resource.resume", name="ledger")
             world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
 
-        assert isinstance(cancelled_while_its_resource_is_asked(world, leader, comes_in_doubt), WrongState)
-        assert not leader.record("a").cancel_ns
+        answer = cancelled_while_its_resource_is_asked(world, leader, comes_in_doubt)
+        assert answer["did"] == "requested" if level == 5 else isinstance(answer, WrongState)
+        assert bool(leader.record("a").cancel_ns) is (level == 5)
         assert isinstance(
             world.error(leader, "command.resolve", id="a", note="n", result=1 << 40, **DONE), CommandInvalid
         )
