@@ -189,3 +189,30 @@ async def test_call_that_was_answered_takes_no_further_step(phase):
         gate.set()
         await eventually_async(lambda: call.phase is Phase.ENDED)
     assert (end.phase, reached[-1]) == (phase, phase)
+
+
+@pytest.mark.parametrize("all_tasks", [False, True])
+async def test_cancelled_caller_waits_for_its_handler_to_clean_up(open_python, all_tasks):
+    tasks, cleaned = [], []
+
+    async def handler(context, payload):
+        tasks.append(asyncio.current_task())
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(10):
+                await asyncio.sleep(0)
+            cleaned.append(True)
+
+    running = asyncio.create_task(run(await open_python(handler)))
+    await eventually_async(lambda: tasks)
+    for task in (*tasks[:all_tasks], running):
+        task.cancel()
+    await asyncio.wait([running], timeout=10)
+    assert (running.cancelled(), cleaned) == (True, [True])
+
+
+def test_outcome_keeps_the_pause_and_the_finality():
+    errors = Retryable(after_s=2), Permanent("x"), Permanent("x", final=True)
+    outcomes = [outcome_of(Phase.RUNNING, each, Guarantee.KEYED) for each in errors]
+    assert [(each.pause_ns, each.final) for each in outcomes] == [(2 * 10**9, False), (0, False), (0, True)]
