@@ -12,9 +12,11 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from structlog.testing import capture_logs
 
 from fencepost import Permanent, Retryable, StaleLeader
 from fencepost.base.mailbox import Mailbox
+from fencepost.outbox import failures
 from fencepost.outbox.resource import AttemptStatus, Guarantee
 from fencepost.resources.python.call import Call
 from fencepost.resources.python.endings import Interrupted, NotStarted, Phase, outcome_of
@@ -216,3 +218,28 @@ def test_outcome_keeps_the_pause_and_the_finality():
     errors = Retryable(after_s=2), Permanent("x"), Permanent("x", final=True)
     outcomes = [outcome_of(Phase.RUNNING, each, Guarantee.KEYED) for each in errors]
     assert [(each.pause_ns, each.final) for each in outcomes] == [(2 * 10**9, False), (0, False), (0, True)]
+
+
+@pytest.mark.parametrize(("error", "events"), [(None, []), (Retryable, []), (OSError, ["handler raised"])])
+async def test_only_an_unexpected_exception_is_logged_but_any_traceback_is_kept(open_python, error, events):
+    def send_mail(context, payload):
+        if error:
+            raise error
+
+    with capture_logs() as logs:
+        await run(await open_python(send_mail), name="logged")
+    assert ([each["event"] for each in logs], "in send_mail" in failures.take("logged")) == (events, bool(error))
+
+
+async def test_only_the_newest_late_results_are_kept(open_python, monkeypatch):
+    monkeypatch.setattr("fencepost.resources.python.runner.OVERRUNS_KEPT", 1)
+    entered, gate = threading.Semaphore(0), threading.Semaphore(0)
+    resource = await open_python(lambda context, waits: waits and (entered.release(), gate.acquire(timeout=30)))
+    for name in "ab":
+        running = asyncio.create_task(run(resource, True, name=name))
+        await asyncio.to_thread(entered.acquire, timeout=30)
+        running.cancel()
+        await asyncio.wait([running])
+        gate.release()
+        await eventually_async(lambda: not resource._runner.live.handlers())
+    assert [(await run(resource, name=name)).replayed for name in "ab"] == [False, True]
