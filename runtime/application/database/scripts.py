@@ -31,7 +31,7 @@ _BOUNDS = PostgresBounds()
 _IDLE = "set_config('idle_in_transaction_session_timeout', '{}', true) AS idle"
 NO_LONG_WAITS = f"""SELECT ({DURABLE}) AS durable, {_IDLE.format(_BOUNDS.idle_ns // 1_000_000)},
     set_config('lock_timeout', '{_BOUNDS.lock_ns // 1_000_000}', true)"""
-"""For whatever locks the fence: the server ends a frozen holder's transaction before a claim gives up waiting."""
+"""Makes the commit durable. The server also ends a frozen holder of the fence before a claim gives up waiting."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9 _./:@#+=-]*")
 
@@ -44,8 +44,8 @@ def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: f
     """
     # The server ends the transaction of a frozen process soon after its attempt has timed out.
     limit_ms = min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1)
-    settings = f"""SELECT ({DURABLE}) AS durable, {_IDLE.format(limit_ms)}, {PASS} AS fenced,
-        (SELECT set_config('statement_timeout', '{limit_ms}', true) WHERE current_setting('statement_timeout') = '0')"""
+    settings = f"""SELECT {_IDLE.format(limit_ms)}, {PASS} AS fenced, CASE current_setting('statement_timeout')
+        WHEN '0' THEN set_config('statement_timeout', '{limit_ms}', true) END"""
     record = f"{_write_record(resource, leader, attempt, b'')} {_from_fence(resource, leader)}"
     if attempt.lane:
         touch = f"{_write_lane(resource, attempt, 0, 0)} log_index = lanes.log_index"

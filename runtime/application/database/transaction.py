@@ -22,6 +22,7 @@ from ...sources.drivers import Database, Steps, Work, run, run_async
 from . import durability, scripts
 from .connections import borrow, is_django, resolved
 from .scripts import MUST_NOT_COMMIT
+from .sending import send
 from .sessions import SessionWatch
 from .steps import UNFINISHED, LedgerSteps
 
@@ -70,7 +71,7 @@ class Transaction:
         if self.is_sqlite and not outcome:
             await self.run(LedgerSteps.enter_sqlite)
         elif outcome and not self.is_sqlite:
-            await self._send([scripts.ALLOW_COMMIT])
+            await self._send([scripts.ALLOW_COMMIT, scripts.NO_LONG_WAITS])
         return outcome
 
     async def lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
@@ -101,19 +102,8 @@ class Transaction:
 
     async def _send(self, script: list[str]) -> bool:
         """Execute a script, in one round trip if the driver can. Returns whether its last statement gave a row."""
-        driver = self._driver
-        if is_instance(driver, "asyncpg", "Connection", "PoolConnectionProxy"):
-            return bool((await driver.execute(";".join(script))).endswith(" 1"))
-        if is_instance(driver, "psycopg2", "connection"):
-            with driver.cursor() as cursor:
-                cursor.execute(";".join(script))
-                return bool(cursor.rowcount == 1)
-        if is_instance(driver, "psycopg", "BaseConnection") and not driver.pgconn.pipeline_status:
-            cursor = await resolved(driver.cursor().execute(";".join(script), prepare=False, binary=False))
-            while cursor.nextset():
-                pass
-            return bool(cursor.rowcount == 1)
-        return await self.run(LedgerSteps.one_by_one, script)
+        gave_row = await send(self._driver, ";".join(script))
+        return await self.run(LedgerSteps.one_by_one, script) if gave_row is None else gave_row
 
     async def _lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
         self._lent = True

@@ -6,6 +6,7 @@ import pytest
 
 from fencepost import DuplicateGeneration, Permanent, ResourceUnavailable, StaleLeader, WrongCluster
 from fencepost.outbox.resource import AttemptStatus
+from fencepost.resources.postgres.connection import PostgresBounds
 from fencepost.runtime.application.database.attempt import CONFLICTS_MAX
 
 from ....servers.relay import relay_to
@@ -139,3 +140,23 @@ async def test_kept_connections_are_replaced_after_the_server_has_ended_them(ban
     with suppress(ResourceUnavailable):
         assert (await outcome_of(resource, attempt("b"))).status is AttemptStatus.NOT_ATTEMPTED
     assert (await outcome_of(resource, attempt("b", number=2))).status is AttemptStatus.SUCCEEDED
+
+
+@using("postgres:session+psycopg", "postgres:session", "postgres:session+asyncpg")
+@pytest.mark.parametrize(("level", "limit"), [(None, "0"), ("SERIALIZABLE", "7s")])
+async def test_a_transaction_keeps_the_applications_settings_but_is_bounded_and_durable(bank, level, limit):
+    bank.query(f"""CREATE TABLE seen (name text, setting text);
+        CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN INSERT INTO seen SELECT name, setting FROM pg_settings; RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER see AFTER INSERT ON payments INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION see();
+        ALTER ROLE owner SET synchronous_commit = off; ALTER ROLE owner SET statement_timeout = '{limit}'""")
+    bank.stack.callback(bank.query, "ALTER ROLE owner RESET ALL")
+    await bank.connected(bank.driver, isolation_level=level)
+    await outcome_of(await bank.resource(timeout_s=1e7), attempt("a"))
+    assert dict(bank.query("SELECT * FROM seen")).items() >= {
+        ("transaction_isolation", "serializable" if level else "read committed"),
+        ("statement_timeout", "7000" if level else str(2**31 - 1)),
+        ("synchronous_commit", "on"),
+        ("idle_in_transaction_session_timeout", f"{PostgresBounds().idle_ns / 1e6:.0f}"),
+        ("lock_timeout", f"{PostgresBounds().lock_ns / 1e6:.0f}"),
+    }
