@@ -207,6 +207,9 @@ class Dispatcher:
             started.append(self._start(commands))
             self._paced_until_ns = now + PACE_NS if started[-1].deferred else 0
         self._dispatches.flush()
+        for batch in started:
+            if batch.before_commit:
+                self._execute(batch)
         # A fenced resource starts its calls without a write. Under a rate limit, a wait would waste the allowance.
         if started and self._resource.guarantee is not Guarantee.FENCED and not self._dispatch_policy.interval_ns:
             self._gathering.started(started)
@@ -253,11 +256,7 @@ class Dispatcher:
         self._batches.add(batch)
         if commands[0] in self.queue.apart:
             self._context.running_apart = batch
-        if batch.before_commit:
-            self._dispatches.propose_now(batch, rows, deferred=batch.deferred)
-            self._execute(batch)
-        else:
-            self._dispatches.add(batch, rows)
+        self._dispatches.add(batch, rows, deferred=batch.deferred)
         return batch
 
     def _execute(self, batch: Batch) -> None:
@@ -417,12 +416,11 @@ class Dispatcher:
         if succeeded:
             self._on_success()
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
-        deferred = batch.deferred and succeeded == len(rows) and not self._proposer.outcomes_awaited()
-        if succeeded == len(rows) and not deferred:
+        if succeeded == len(rows):
             # A success is valid however late it is applied. So collect these rows for ``pump`` to propose.
-            self._outcomes.add(batch, rows)
+            self._outcomes.add(batch, rows, deferred=batch.deferred and not self._proposer.outcomes_awaited())
         else:
-            self._outcomes.propose_now(batch, rows, deferred=deferred)
+            self._outcomes.propose_now(batch, rows)
         self._running -= 1
         if succeeded == len(batch.outcomes):
             # The effects are durable at the resource, which recognises them if they are repeated after a crash. So the

@@ -44,8 +44,11 @@ class SharedEntries(Generic[Row]):
         self._applied, self._failed = applied, failed
         self._batches: list[Batch] = []
         self._rows: list[Row] = []
+        self._deferred = False
 
-    def add(self, batch: Batch, rows: list[Row]) -> None:
+    def add(self, batch: Batch, rows: list[Row], *, deferred: bool) -> None:
+        """Collect the rows. Their entry may wait for the next log write if all its batches are ``deferred``."""
+        self._deferred = deferred and (self._deferred or not self._batches)
         self._batches.append(batch)
         self._rows += rows
         if len(self._rows) >= ROWS_COLLECTED_MAX:
@@ -54,14 +57,12 @@ class SharedEntries(Generic[Row]):
     def flush(self) -> None:
         if self._batches:
             batches, rows, self._batches, self._rows = self._batches, self._rows, [], []
-            self._propose(batches, rows, deferred=False)
+            self._propose(batches, rows, deferred=self._deferred)
 
-    def propose_now(self, batch: Batch, rows: list[Row], *, deferred: bool) -> None:
-        """Propose the collected rows, then ``rows`` as a separate entry. With ``deferred``, that entry may wait for the
-        next log write.
-        """
+    def propose_now(self, batch: Batch, rows: list[Row]) -> None:
+        """Propose the collected rows, then ``rows`` as a separate entry."""
         self.flush()
-        self._propose([batch], rows, deferred=deferred)
+        self._propose([batch], rows, deferred=False)
 
     def _propose(self, batches: list[Batch], rows: list[Row], *, deferred: bool) -> None:
         proposed_ns, failed = self._gathering.proposed(), partial(_each, self._failed, batches)

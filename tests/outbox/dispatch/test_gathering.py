@@ -44,6 +44,14 @@ def test_calls_that_end_one_by_one_share_writes_and_nothing_is_dispatched_ahead(
         assert leader.raft.write_sequence - writes <= 25
 
 
+def test_fenced_calls_that_start_together_share_an_entry():
+    with keyed(guarantee=Guarantee.FENCED) as world:
+        leader, ids = world.active_leader(), names(8)
+        world.done(leader, *ids)
+        rows = [row for each in ids for row in leader.record(each).history if row.state == CommandState.DISPATCHED]
+        assert [row.index for row in rows] == [rows[0].index] * 8
+
+
 def test_commands_that_arrive_one_by_one_fill_batches():
     with keyed(batch_limit=32, dispatch=DispatchPolicy(slow_start=32)) as world:
         leader, ids = world.active_leader(), names(200)
