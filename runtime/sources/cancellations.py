@@ -50,7 +50,7 @@ class Cancellations:
         loop: RaftLoop,
         machine: OutboxMachine,
         service: ClientService,
-        no_repeat: Callable[[str], object],
+        no_repeat: Callable[[Row], object],
     ) -> None:
         self._no_repeat = no_repeat
         self._source = source
@@ -125,7 +125,7 @@ class Cancellations:
                 await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
             if self._service.knows(name):
                 # A different command with the same id is left for the relay to refuse.
-                if not self._service.refusal(command) and (name in self.notes or not self._no_repeat(name)):
+                if not self._service.refusal(command) and (name in self.notes or not self._no_repeat(row)):
                     done.append(row)
             elif name in self.notes:
                 try:

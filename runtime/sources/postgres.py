@@ -43,6 +43,7 @@ from .table import (
     CLAIM,
     FIRST_ID,
     KEPT_COLUMNS,
+    LAST_ID,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
     NOT_DELETED,
@@ -317,6 +318,9 @@ class PostgresTable:
         query = _FIRST_IDS.format(await self._connection.text_format()).format("(resource || chr(10) || lane)")
         found = await self._connection.fetch(query, _json(lanes), list(besides))
         return {row[0]: row[1] for row in await self._connection.decode(found)}
+
+    async def last_id(self) -> int:
+        return int((await self._connection.fetch(LAST_ID))[0][0])
 
     def rewind(self) -> None:
         self._snapshot = None

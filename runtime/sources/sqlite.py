@@ -27,6 +27,7 @@ from .table import (
     CLAIM,
     FIRST_ID,
     KEPT_COLUMNS,
+    LAST_ID,
     LATEST_S,
     MEMORY_COLUMNS,
     MEMORY_DEFINITIONS,
@@ -125,7 +126,6 @@ _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
 _CANCELLATIONS = f"SELECT id, operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
 _ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
-_LAST_ID = "SELECT coalesce(max(id), 0) FROM fencepost_outbox"
 _READ_REFUSED = read_refused("{}")
 _FIRST_IDS = """SELECT resource || char(10) || lane, min(id) FROM fencepost_outbox
     WHERE lane IN (SELECT value FROM json_each(?)) AND id NOT IN (SELECT value FROM json_each(?)) GROUP BY 1"""
@@ -264,7 +264,7 @@ class SqliteTable:
                 self._select, self._due = (_SELECT_ADDED, _DUE) if _is_migrated(database) else (_SELECT, "NULL")
             query = f"{self._select} {_READ.format(due=self._due)}"
             rows, more = self._batch(database.execute(query, _parameters(skipped, after=self._after)))
-            self._after = rows[-1].id if more else database.execute(_LAST_ID).fetchone()[0]
+            self._after = rows[-1].id if more else database.execute(LAST_ID).fetchone()[0]
             return rows, more
 
         self._woken.clear()
@@ -287,7 +287,7 @@ class SqliteTable:
     async def cancellations(self, *, again: bool) -> Sequence[Sequence[Any]]:
         def work(database: sqlite3.Connection) -> Sequence[Sequence[Any]]:
             version, (before, after) = database.execute("PRAGMA schema_version").fetchone(), self._cancellations_after
-            self._cancellations_after = version, database.execute(_LAST_ID).fetchone()[0]
+            self._cancellations_after = version, database.execute(LAST_ID).fetchone()[0]
             return database.execute(_CANCELLATIONS, (FIRST_ID if again or version != before else after,)).fetchall()
 
         return await self._transact(work, write=False)
@@ -295,6 +295,9 @@ class SqliteTable:
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         parameters = json.dumps(list(lanes)), json.dumps(list(besides))
         return await self._transact(lambda each: dict(each.execute(_FIRST_IDS, parameters)), write=False)
+
+    async def last_id(self) -> int:
+        return await self._transact(lambda each: int(each.execute(LAST_ID).fetchone()[0]), write=False)
 
     def rewind(self) -> None:
         self._fingerprint = None

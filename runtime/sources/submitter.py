@@ -39,9 +39,9 @@ class BatchSubmitter:
         service: ClientService,
         now_ns: Callable[[], int],
         leading: Callable[[], bool],
-        no_repeat: Callable[[str], FencepostError | None] = lambda _: None,
+        no_repeat: Callable[[Row], FencepostError | None] = lambda _: None,
     ) -> None:
-        """``no_repeat`` gives the error for an operation id whose row must not be deleted as a repeat."""
+        """``no_repeat`` gives the error for a row that must not be deleted as a repeat."""
         self._no_repeat = no_repeat
         self.window = Window(service.admission)
         self.now_ns = now_ns
@@ -63,16 +63,21 @@ class BatchSubmitter:
         by_id: dict[str, Command] = {}
         accepted: list[tuple[Row, bytes]] = []
         for row, submission in batch:
-            if blocked and row.lane and (row.resource, row.lane) in blocked:
-                continue
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
                 # Looking up an archived id reads the disk. Yield first, so that one turn of the event loop does at most
                 # one such read.
                 await asyncio.sleep(0)
+            # Such rows are refused even in a blocked lane, so that the operator need not find them one by one.
+            if isinstance(submission, Submission) and (reused := self._no_repeat(row)):
+                outcome.refused.append((row, _stored(reused.code, reused.message)))
+                blocked.add((row.resource, row.lane))
+                continue
+            if blocked and row.lane and (row.resource, row.lane) in blocked:
+                continue
             # Check for refusals before submitting. If the log refused a command instead, the later commands of its lane
             # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None
-            if isinstance(submission, Submission) and not (error := self._refusal(submission.command)):
+            if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
                 # A known command needs no room, and its row must not stay until the cluster has forgotten the id.
                 if not admits(submission.command) and not self._service.knows(row.operation_id):
                     blocked.add((row.resource, row.lane))
@@ -113,10 +118,7 @@ class BatchSubmitter:
             await asyncio.sleep(_WAIT_S)
 
     async def would_accept(self, command: Command) -> bool:
-        return self._refusal(command) is None
-
-    def _refusal(self, command: Command) -> FencepostError | None:
-        return self._no_repeat(command.operation_id) or self._service.refusal(command)
+        return self._service.refusal(command) is None
 
     async def knows(self, operation_id: str) -> bool:
         return self._service.knows(operation_id)

@@ -67,6 +67,7 @@ READ_OWNER = "SELECT cluster, incarnation, term FROM fencepost_source"
 CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VALUES (1, $1, $2, $3)
     ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
     WHERE s.cluster = $1 AND (s.incarnation, s.term) < ($2, $3)"""
+LAST_ID = "SELECT coalesce(max(id), 0) FROM fencepost_outbox"
 SEIZE = "UPDATE fencepost_source SET cluster = $1, incarnation = $2, term = $3"
 REFUSED_COLUMNS = {"operation_id": 256, "resource": 128, "lane": 512, "error": 1000}
 """The columns that are shown for a refused row in addition to its id, each with its maximum length."""
@@ -293,6 +294,9 @@ class Table(Protocol):
 
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         """Scan for the lowest id in these lanes that is not in ``besides``, by :func:`qualified` lane."""
+
+    async def last_id(self) -> int:
+        """The highest row id, or 0."""
 
     def rewind(self) -> None:
         """Make the next read start at the first row."""

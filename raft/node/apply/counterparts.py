@@ -45,6 +45,15 @@ class Forgetting(Struct, frozen=True, array_like=True):
     """The commands below ``next`` were forgotten by this time."""
 
 
+class Suspects(Struct, frozen=True, array_like=True):
+    """The rows that were in an older database's table when that was accepted. Some may not have been read yet."""
+
+    index: int
+    """They are refused if they have the id of a command up to this log index."""
+    last_row: int | None = None
+    """None until the relay has looked it up."""
+
+
 class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
     history: str = ""
     """The name under which the source knows this log."""
@@ -56,6 +65,7 @@ class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
     taken: int = 0
     """How many rows the source has deleted with stamps up to ``issued``."""
     forgetting: Forgetting | None = None
+    suspects: Suspects | None = None
     disagreements: tuple[Disagreement, ...] = ()
     accepted: tuple[str, ...] = ()
     """The evidence of the disagreements that an operator accepted last."""

@@ -68,6 +68,9 @@ class Exchange:
                 memory = memory._replace(owner=owner)
                 if self._kept and memory.can_keep:
                     log = log._replace(recovered=await self._kept.read(table, log.record.issued, memory.offered))
+            if (suspects := log.record.suspects) and suspects.last_row is None:
+                suspects = replace(suspects, last_row=await table.last_id())
+                log = log._replace(record=replace(log.record, suspects=suspects))
             await self._on_node(self._compare, memory, log)
             await table.claim(owner, effects, memory)
             if restored:
@@ -105,8 +108,7 @@ class Exchange:
     async def tend(self, table: Table) -> None:
         """Refresh the stamp and prune kept rows, if that is due. Raises :class:`TableChanged` for a new comparison."""
         now = asyncio.get_running_loop().time()
-        if self._compared_at != (self._records.replicated, self._records.acceptances):
-            raise TableChanged
+        self._check_current()
         if self._stamps and (self.hurry or now >= self._refresh_at):
             self._refresh_at = now + REFRESH_S
             if await self._on_node(self.is_outdated):
@@ -116,6 +118,11 @@ class Exchange:
                 raise TableChanged
             more = self._keeps and await table.prune(self._now_ns() - self.keep_ns)
             self._prune_at = now if more else now + PRUNE_S
+
+    def _check_current(self) -> None:
+        """On either thread: a higher feature level and an operator's acceptance both call for a new comparison."""
+        if self._compared_at != (self._records.replicated, self._records.acceptances):
+            raise TableChanged
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await run_on(self._node_loop, work, *arguments)
@@ -132,6 +139,7 @@ class Exchange:
         records, stamp = self._records, memory.stamp or Stamp()
         while (stamp.history or self.keep_ns) and records.level_is_rising():  # noqa: ASYNC110 - rare and brief
             await asyncio.sleep(LEVEL_POLL_S)
+        self._compared_at = records.replicated, records.acceptances
         record = records.latest(self._key)
         # The table may have had another name, or have two.
         for key in list(records.applied) if stamp.history else ():
@@ -148,7 +156,7 @@ class Exchange:
 
     async def _compare(self, memory: Memory, log: Log) -> None:
         records, latest = self._records, self._records.latest(self._key)
-        self._compared_at = records.replicated, records.acceptances
+        self._check_current()
         self._plan(memory)
         found = compare(self._name, memory, log)
         current = {each.loss: each for each in latest.disagreements if each.lasting}
@@ -201,6 +209,7 @@ class Exchange:
             issued=serial,
             confirmed=min(record.confirmed, stored.serial),
             taken=stamp.taken,
+            suspects=record.suspects,
             forgetting=self._records.forgetting(record, self.keep_ns) if self.keep_ns else None,
             disagreements=tuple(replace(each, lasting=True) for each in record.disagreements),
         )

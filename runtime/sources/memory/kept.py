@@ -14,12 +14,14 @@ from ....base.logs import get_logger
 from ....outbox.dispatch.proposing import propose
 from ....outbox.dispatch.tenure import Tenure
 from ....outbox.service.submissions import ClientService
-from ....outbox.state.codec import Command, OutboxEntry, Tick, encode, with_metadata
+from ....outbox.state.codec import Cancel, Command, OutboxEntry, Resolve, Tick, encode, with_metadata
 from ....outbox.state.machine import OutboxMachine
+from ....outbox.state.transitions import Finding
 from ....raft.node.loop import RaftLoop
-from ..cancellations import Cancellations
+from ..cancellations import PROPOSED_AT_ONCE, Cancellations
 from ..rows import command_of, notes_of
 from ..table import CANCELLED, NOT_DELETED, Kept, Table, run_on
+from .records import LEVEL
 
 _LOG = get_logger("fencepost.sources")
 
@@ -48,6 +50,7 @@ class KeptRows:
         """
         node_loop, recovered, last = self._loop.event_loop, 0, None
         cancels: dict[str, Kept] = {}
+        serials: dict[str, int] = {}
         blocked: set[tuple[str, str]] = set()
         while page := await table.kept(since, offered, last):
             last, commands = page[-1], list[Kept]()
@@ -60,8 +63,12 @@ class KeptRows:
                     await self._cancel([cancels.pop(name)], commands, blocked)
                 if not kept.row.is_cancellation:
                     commands.append(kept)
+                    serials[name] = max(kept.serial, serials.get(name, 0))
             lost = await run_on(node_loop, self._enter, commands, blocked)
             recovered += sum(each.serial != NOT_DELETED for each in page) - lost
+        delivered = [each for name, each in cancels.items() if serials.get(name, 0) <= each.serial]
+        for first in range(0, len(delivered), PROPOSED_AT_ONCE):
+            await run_on(node_loop, self._end_if_never_due, delivered[first : first + PROPOSED_AT_ONCE])
         await self._cancel(cancels.values(), [], blocked)
         # Those that are still in the table were not delivered either, and must not lose against the first dispatch.
         await run_on(
@@ -70,10 +77,23 @@ class KeptRows:
         _LOG.warning("kept_rows_read", source=self._source, rows=recovered)
         return recovered
 
+    def _notes(self, cancels: Collection[Kept]) -> dict[str, str]:
+        return notes_of(self._source, [(each.row.id, each.row.operation_id, each.error) for each in cancels])
+
+    async def _end_if_never_due(self, cancels: Sequence[Kept]) -> None:
+        """The old cluster had applied a cancellation by the time in its serial. A command due later has never run."""
+        notes, token, entries = self._notes(cancels), self._tenure.token, list[OutboxEntry]()
+        for kept in cancels if self._machine.level >= LEVEL else ():
+            command = self._machine.by_id.get(name := kept.row.operation_id)
+            if command and name in notes and not command.attempt and kept.serial < command.not_before_ns:
+                # The second entry counts only for a command that its mark has put in doubt.
+                entries.append(Cancel(name, token, True, notes[name], True))
+                entries.append(Resolve(name, Finding.ABSENT, 0, token, b"", "it was cancelled before it was due"))
+        await self._commit(*entries, Tick())
+
     async def _cancel(self, cancels: Collection[Kept], before: Sequence[Kept], blocked: set[tuple[str, str]]) -> None:
-        notes = notes_of(self._source, [(each.row.id, each.row.operation_id, each.error) for each in cancels])
         await run_on(self._loop.event_loop, self._enter, before, set(blocked))
-        await run_on(self._loop.event_loop, self._cancellations.repeat, notes)
+        await run_on(self._loop.event_loop, self._cancellations.repeat, self._notes(cancels))
 
     async def _enter(self, rows: Sequence[Kept], blocked: set[tuple[str, str]]) -> int:
         """Commit the commands as possibly applied, whatever the backlog. Returns how many deleted rows were refused."""

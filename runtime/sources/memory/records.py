@@ -31,10 +31,10 @@ from ....outbox.status import Cause
 from ....raft.core.entry import EntryKind
 from ....raft.core.level import LevelTooLow
 from ....raft.node.apply.cluster import encode_change
-from ....raft.node.apply.counterparts import Counterpart, Disagreement, Forgetting, Loss, SetCounterpart
+from ....raft.node.apply.counterparts import Counterpart, Disagreement, Forgetting, Loss, SetCounterpart, Suspects
 from ....raft.node.loop import RaftLoop
 from ....storage.directory.identity import DataDirectory
-from ..table import Owner
+from ..table import Owner, Row
 from .comparison import Log, foreign_token
 
 _LOG = get_logger("fencepost.sources")
@@ -45,6 +45,13 @@ LEVEL_POLL_S = 0.05
 
 def source_key(name: str) -> str:
     return f"source {name}"
+
+
+def _suspects(record: Counterpart) -> Suspects | None:
+    for each in record.disagreements:
+        if each.loss is Loss.DATABASE:
+            return Suspects(each.index)
+    return record.suspects
 
 
 class Records:
@@ -121,16 +128,18 @@ class Records:
                     return Cause(each.message, each.remedy)
         return None
 
-    def refusal(self, source: str, operation_id: str) -> OperationIdReused | None:
+    def refusal(self, source: str, row: Row) -> OperationIdReused | None:
         """Why a row is no repeat although the log knows its id: an older database may have given out the id again."""
         record = self.applied.get(source_key(source))
-        for each in record.disagreements if record else ():
-            known = self._machine.commands.get(operation_id) if each.loss is Loss.DATABASE else None
-            if known and known.index <= each.index:
-                return OperationIdReused(
-                    f"operation id {operation_id!r} was used before the database was restored; "
-                    "delete the row if it is that command, or else give it a new id"
-                )
+        suspects = record and _suspects(record)
+        if not suspects or (suspects.last_row is not None and row.id > suspects.last_row):
+            return None
+        known = self._machine.commands.get(row.operation_id)
+        if known and known.index <= suspects.index:
+            return OperationIdReused(
+                f"operation id {row.operation_id!r} was used before the database was restored; "
+                "delete the row if it is that command, or else give it a new id"
+            )
         return None
 
     def vanished(self) -> list[str]:
@@ -265,7 +274,9 @@ class Records:
             record = self.latest(key)
             evidence = tuple(each.evidence for each in record.disagreements) or record.accepted
             retired = key in map(source_key, body.forgotten)
-            records[key] = replace(record, disagreements=(), accepted=evidence, retired=retired)
+            records[key] = replace(
+                record, disagreements=(), accepted=evidence, suspects=_suspects(record), retired=retired
+            )
         if body.accepted:
             self._levels.require("accepting a loss", LEVEL)
         if not records or not self.replicated:

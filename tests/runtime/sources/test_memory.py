@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -190,9 +191,50 @@ async def test_older_database_keeps_rows_with_known_ids_also_under_a_running_nod
         assert "has forgotten 1 rows" in (await finding(shop)).message
         shop.execute("UPDATE fencepost_outbox SET operation_id = 'order-2b', error = NULL")
         await accept(shop)
+        for name in "ab":  # The relay has then compared again.
+            await take(shop, name, not_before=LATER)
         await take(shop, "order-1", 1)
         assert await agrees(shop)
         await eventually_async(lambda: shop.charged == [1, 2, 3, 2])
+
+
+async def test_rows_that_wait_in_a_lane_are_no_repeats_after_the_acceptance(shop):
+    async with shop.node():
+        for name in "abc":
+            await take(shop, name, lane="a")
+        shop.execute("DELETE FROM fencepost_source")
+        shop.insert(0, operation_id="a")
+        await eventually_async(lambda: shop.errors() == ["OPERATION_ID_REUSED"])
+        for name in "bc":
+            shop.insert(0, operation_id=name)
+        await accept(shop)
+        shop.execute("DELETE FROM fencepost_outbox WHERE error IS NOT NULL")
+        await eventually_async(lambda: shop.errors() == ["OPERATION_ID_REUSED"] * 2)
+
+
+@only_sqlite
+@pytest.mark.parametrize("guarantee", ["keyed", "naked"])
+async def test_kept_cancellation_is_definite_only_if_it_came_before_the_command_was_due(shop, guarantee):
+    def define(outbox):
+        outbox.handlers("bank", guarantee=guarantee, allow_duplicates=guarantee == "naked")
+        outbox.effect("charge", resource="bank")(lambda context, payload: shop.charged.append(context.operation_id))
+
+    async with shop.node(KEEP, define=define):
+        await take(shop, "first", resource="bank")
+        due = datetime.now(UTC) + timedelta(seconds=5)
+        await take(shop, "in-backup", resource="bank", not_before=due.isoformat())
+        await back_up(shop)
+        for name in ("kept", "late"):
+            await take(shop, name, resource="bank", not_before=due.isoformat())
+        for name in ("in-backup", "kept"):
+            await cancel(shop, name)
+        await reaches(shop, "late", "succeeded")
+        await cancel(shop, "late")
+    await restore(shop)
+    async with shop.node(KEEP, define=define):
+        for name, state in {"in-backup": "cancelled", "kept": "cancelled", "late": "in-doubt"}.items():
+            await reaches(shop, name, state)
+    assert shop.charged == ["first", "late"]
 
 
 @only_sqlite

@@ -187,7 +187,7 @@ async def test_a_role_named_fencepost_uses_the_applications_outbox(postgres, sho
     shop.execute("DROP TABLE fencepost_outbox, fencepost_source; CREATE SCHEMA fencepost")
     with login_role(postgres, "fencepost", "SUPERUSER") as shop.url:
         async with shop.table() as table:
-            assert await table.create() == await table.create() == ("public.fencepost_outbox", "", False)
+            assert await table.create() == await table.create() == ("public.fencepost_outbox", "", False, True)
             await table.claim(Owner("c", 1, 1), ())
             shop.execute("CREATE TABLE fencepost.fencepost_outbox (LIKE public.fencepost_outbox)")
             with pytest.raises(ConfigurationError, match=r"hides public\.fencepost_outbox"):
