@@ -9,6 +9,7 @@ from ...base.errors import StorageCorrupt
 from ...outbox.resource import Guarantee
 from ...outbox.state.codec import NEVER_NS, encode
 from ...raft.core.configuration import Configuration
+from ...raft.core.entry import Entry
 from ...storage.directory.identity import DataDirectory
 from ...storage.log.store import FileLogStore
 from ...storage.snapshots.store import FileSnapshotStore
@@ -31,6 +32,7 @@ from ..sim.resource import OutsideResource
 from ..sim.users.jobs import Fate, Job
 from .histories import History, Past, is_list, of_fence, of_log, of_registers, repeated, unrequested
 from .image import LogImage
+from .ledger import Ledger
 from .observed import ObservedNode
 from .properties import Properties, properties_of
 from .property import PropertyViolated
@@ -198,8 +200,18 @@ def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
     for name in ledger.world.database.cancelled if ledger.world.database else ():
         submitted.add(encode(ledger.world.submitted[name]._replace(not_before_ns=NEVER_NS, deadline_ns=0)))
     for entry in unrequested(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
-        if entry.term in ledger.leaderships and entry.data not in submitted:
+        if entry.term in ledger.leaderships and entry.data not in submitted and not _is_kept_row(ledger, entry):
             raise PropertyViolated("history", f"no client requested {entry}")
+
+
+def _is_kept_row(ledger: Ledger, entry: Entry) -> bool:
+    """A restored cluster enters a kept row as due since it was written, or at its own later time."""
+    command, database = ledger.commands.get(entry.index), ledger.world.database
+    if not (ledger.incarnation > 1 and command and database and database.keeps(command.operation_id)):
+        return False
+    row = ledger.world.submitted[command.operation_id]
+    in_time = row.not_before_ns <= command.not_before_ns <= max(row.not_before_ns, entry.time_ns)
+    return in_time and command._replace(not_before_ns=row.not_before_ns) == row
 
 
 def _check_against_log(history: History) -> None:

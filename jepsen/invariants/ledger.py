@@ -36,8 +36,6 @@ class Ledger:
         self.incarnation = incarnation
         self.forced_index = 0
         """The index of the configuration that a forced recovery appended, if any."""
-        self.lost_commands: list[Command] = []
-        """Commands that the previous incarnation committed, but that the restore or forced recovery lost."""
         self.redriven: set[str] = set()
         """Ids for which a redrive was committed."""
         self.unknowable: set[str] = set()
@@ -120,8 +118,10 @@ class Ledger:
         """
         ledger = Ledger(self.world, self.incarnation + 1)
         ledger.forced_index = kept_index + 1 if forced else 0
-        ledger.lost_commands = [self.commands[index] for index in self.first_index.values() if index > kept_index]
-        ledger.unknowable = {command.operation_id for command in ledger.lost_commands}
+        ledger.redriven = set(self.redriven)
+        database = self.world.database
+        later = (name for name, index in self.first_index.items() if index > kept_index)
+        ledger.unknowable = {name for name in later if not (database and database.keeps(name))}
         lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if is_outbox(each, REDRIVE))
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
         # A forced recovery can commit entries that the old cluster had overwritten. The state of any command may then

@@ -31,6 +31,7 @@ from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder,
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .outbox.follow_ups import OneFollowUp
 from .outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
+from .outbox.rows import NoFalseAlarm, NothingVanishes
 from .outbox.rules import OutboxRules
 from .outbox.throttling import PauseHolds, RateHolds
 from .property import HOOKS, DiskFate, Property
@@ -91,6 +92,8 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     RunApart,
     TimelyCancelWins,
     SubmissionOrder,
+    NothingVanishes,
+    NoFalseAlarm,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,

@@ -40,6 +40,10 @@ class FaultChecks(Observer):
         """Record what a stopped node's disk held durably before it was damaged."""
         self._held[name] = held
 
+    def replaced(self, name: str) -> None:
+        """The node's disk was wiped or exchanged, so it owes nothing of what the damaged one held."""
+        self._held.pop(name, None)
+
     def node_started(self, node: SimNode) -> None:
         """Corruption must not shorten the log: a node recovers all durable data or refuses to start."""
         held = self._held.pop(node.name, None)

@@ -9,8 +9,6 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ...base.units import MILLISECOND, SECOND
-from ...outbox.requests import Wait
-from ...outbox.resource import Guarantee
 from ..invariants import final_scan
 from ..sim.streams import stream
 from ..sim.users.load import Load, LoadSettings
@@ -32,7 +30,6 @@ QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
 RECOVERY_NS = 6 * SECOND
 """The duration of the second fault phase, which follows the loss and recovery of the whole cluster."""
-RESUBMITTED_MAX = 20
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
 
@@ -140,14 +137,6 @@ class Run:
         stage.supervise()
         self.load.start()
         ask_about_commands(stage, RECOVERY_NS)
-        # Resubmit the commands that the recovery lost. Only commands for fenced resources are resubmitted, because only
-        # those resources are certain to deduplicate them.
-        for command in stage.properties.ledger.lost_commands[:RESUBMITTED_MAX]:
-            if world.resources[command.resource].spec.guarantee is Guarantee.FENCED and not any(command[5:7]):
-                name, resource, effect, lane, payload, *_ = command
-                stage.other_client().submit(
-                    name, resource=resource, effect=effect, lane=lane, payload=payload, wait=Wait.COMMITTED
-                )
         self._inject([fault for fault in plan.faults if fault.kind not in DISASTERS], RECOVERY_NS)
         return stage
 

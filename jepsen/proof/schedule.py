@@ -56,6 +56,8 @@ OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
 """The minimum share of runs that include these kinds of fault."""
 INITIAL_STATE_SHARE = 0.4
 FIVE_SHARE = 0.35
+SINGLE_SHARE = 0.17
+"""The share of one node among the runs that start empty. The difficult initial states need several."""
 CLIENTS_MAX = 4
 TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (800, 2400))
 """The (heartbeat interval, election timeout) pairs from which a plan chooses."""
@@ -68,6 +70,7 @@ LACKING = {0: "resource", 50: "nodes"}
 """Who lacks an effect for a while after healing, by the last two digits of the seed."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
+FORGETTING = ("cluster.wrong-disks", "source.restore")
 EXTRAS = {
     "operator.backlog": 0.12,
     "operator.lagging-node": 0.06,
@@ -84,8 +87,11 @@ EXTRAS = {
     "clients.rows": 0.3,
     "clients.pipeline": 0.3,
     "resource.partly-broken": 0.3,
+    **dict.fromkeys(FORGETTING, 0.07),
 }
 """The share of runs that get one extra fault of each of these kinds. Such a fault waits for an active leader."""
+ROWS_AT_LOSS_SHARE = 0.6
+"""A run that loses data gets this second chance of having rows in its source."""
 HORIZON_S = 20
 """The deduplication horizon of the keyed resource, in runs that set one."""
 
@@ -106,9 +112,10 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         focus = list(DIRECTED.values())[DIRECTED_SEEDS.index(seed) % len(DIRECTED)]
     holders = HOLDERS if focus is NO_FOCUS and seed % HOLDERS_EVERY == 2 else 0
     shape, content = stream(seed, "shape"), stream(seed, "faults")
-    drawn = 5 if shape.random() < FIVE_SHARE else 3
+    size = shape.random()
     hard_state = shape.choice(sorted(INITIAL_STATES)) if shape.random() < INITIAL_STATE_SHARE else ""
     hard_state = focus.hard_state or hard_state
+    drawn = 5 if size < FIVE_SHARE else 1 if size > 1 - SINGLE_SHARE and not hard_state else 3
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
     settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders}
@@ -127,11 +134,9 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     if focus is NO_FOCUS:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
-    settings["source"] = int(any(fault.kind == "clients.rows" for fault in faults))
-    if settings["skew_s"] or any(fault.kind.startswith("clock.") for fault in faults):
-        # The cluster measures horizons and rate limits in cluster time, but the checks use true time. Turn both
-        # features off if the plan makes clocks wrong.
-        settings |= {"horizon_s": 0, "rate": 0}
+    settings["source"] = int(any(fault.kind in ("clients.rows", *FORGETTING) for fault in faults))
+    if hard_state or settings["level"] < SUPPORTED_LEVEL:
+        settings["keep_rows"] = 0  # Lower feature levels keep no rows.
     if holders:
         # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire.
         faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
@@ -161,7 +166,10 @@ def _extras(random: Random, safety_ns: int, *, disasters: bool) -> tuple[Fault, 
     """Draw the additional faults listed in ``EXTRAS``. Faults that destroy the whole cluster are drawn only with
     ``disasters``. Runs with scope holders pass False, because they restore the cluster in their own way.
     """
-    names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in DISASTERS)]
+    losses = {*DISASTERS, *FORGETTING}
+    names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in losses)]
+    if losses.intersection(names) and "clients.rows" not in names and random.random() < ROWS_AT_LOSS_SHARE:
+        names.append("clients.rows")
     return tuple(Fault(random.randint(0, 3 * safety_ns // 4), name, KINDS[name].draw(random)) for name in names)
 
 
@@ -214,4 +222,5 @@ def _settings(random: Random) -> dict[str, Any]:
         "rate": random.choice((0, 10)),
         "max_pending": random.choice((0, 0, 8, 24)),
         "one_per_lane": random.choice((0, 0, 0, 1)),
+        "keep_rows": random.choice((0, 1, 1)),
     }

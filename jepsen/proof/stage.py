@@ -10,11 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
-from ...outbox.resource import Guarantee
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.outbox.waiting import BoundedWait, HonestHealth
-from ..sim.clock import WALL_CLOCK_NS
 from ..sim.files.disk import SimDisk
 from ..sim.users.clients import Client
 from ..sim.users.pipelining import PipeliningClient
@@ -23,6 +21,7 @@ from .damage import clear_faults, rot_somewhere
 from .early_expiry import EarlyExpiry
 from .fault_checks import FaultChecks
 from .operator import Operator
+from .recovering import delete_executed_rows, set_clocks, shown_lead_ns, to_resubmit
 from .subscribers import Subscribers
 from .tally import Tally
 
@@ -92,6 +91,8 @@ class Stage:
         self._ids: Counter[str] = previous._ids if previous else Counter()
         self._refusals: Counter[str] = Counter()
         self._supervising = False
+        self._lead_ns = 0
+        """The furthest that the monitoring has seen cluster time ahead of true time."""
         self._destroyed: set[str] = set()
         """Nodes that belonged to a lost cluster and are not part of the recovered cluster."""
 
@@ -303,12 +304,16 @@ class Stage:
         if not self._supervising:
             return
         self.fault_checks.check_outsiders()
+        self._monitor()
         for host in self.world.hosts.values():
             if host.node is None and host.name not in self._held and not self.is_off(host.name):
                 if host.refused is not None and host.name in self.damaged:
                     self._refusals[host.name] += 1
                 self.world.start(host.name)
         self.world.later(SUPERVISOR_EVERY_NS, self._restart_stopped)
+
+    def _monitor(self) -> None:
+        self._lead_ns = max(self._lead_ns, shown_lead_ns(self.world))
 
     def given_up(self, name: str) -> bool:
         """Whether the node has repeatedly refused to start on its damaged disk."""
@@ -362,6 +367,7 @@ class Stage:
 
     def lose_directory(self, name: str) -> None:
         self.world.hosts[name].disk.wipe()
+        self.fault_checks.replaced(name)
         self.properties.disk_changed(name, DiskFate.LOST)
         self.damaged[name] = None
         self.wiped[name] = tuple(other for other in self.members() if other != name)
@@ -379,6 +385,7 @@ class Stage:
         self.happened["disk.old-copy"] += 1
         self.end(name, None, self.world.kill)
         self.world.hosts[name].disk.restore(copy)
+        self.fault_checks.replaced(name)
         self.properties.disk_changed(name, DiskFate.RESTORED)
         self.rolled_back[name] = None
         self.wiped.pop(name, None)  # If the disk had been wiped, the copy brings back the identity that its peers know.
@@ -409,6 +416,7 @@ class Stage:
         """
         world = self.world
         self.happened[disaster.kind] += 1
+        self._monitor()
         world.lose_cluster()
         self._undo_faults()
         self._supervising = False
@@ -420,18 +428,11 @@ class Stage:
             pipelining.die()
         world.hooks.remove(self.fault_checks)
         world.run_for(disaster.down_ns)
-        # The operator corrects clocks that are behind the old cluster's time, as docs/backup.md requires. Nothing else
-        # tells the new cluster which scheduled commands have been due.
-        reached_ns = max((entry.time_ns for entry in self.properties.ledger.committed), default=0)
-        for host in world.hosts.values():
-            if (behind_ns := reached_ns - (WALL_CLOCK_NS + world.now_ns + host.skew_ns)) > 0:
-                host.jump(behind_ns)
+        set_clocks(world, self._lead_ns)
+        delete_executed_rows(world)
         recovery = disaster.recover(world)
+        resubmitted = to_resubmit(world, self.properties.jobs, recovery.last_index)
         self.properties.begin_incarnation(recovery.last_index, recovery.last_term, forced=recovery.forced)
-        # A row that was not yet deleted would be submitted again. Only a fenced resource is certain to recognise that.
-        for name in self.properties.ledger.unknowable.intersection(world.submitted):
-            if world.database and world.resources[world.submitted[name].resource].spec.guarantee != Guarantee.FENCED:
-                world.database.delete(name)
         world.network.set(self._base)
         stage = Stage(world, self)
         stage._destroyed = set(world.names) - set(recovery.members)
@@ -439,6 +440,10 @@ class Stage:
             stage.damaged[name] = None
             stage.wiped[name] = tuple(other for other in recovery.members if other != name)
         stage.operator.promote(list(recovery.members))
+        for name, resource, effect, lane, payload, *_ in resubmitted:
+            stage.other_client().submit(
+                name, resource=resource, effect=effect, lane=lane, payload=payload, wait=Wait.COMMITTED
+            )
         return stage
 
     def heal(self) -> None:

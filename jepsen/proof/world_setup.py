@@ -133,6 +133,7 @@ def world_of(plan: Plan) -> World:
             bool(settings.get("one_per_lane", 0)),
         ),
         source=bool(settings.get("source", 0)),
+        keep_rows=bool(settings.get("keep_rows", 0)),
         application=Application,
         level=int(settings.get("level", SUPPORTED_LEVEL)),
         on_end=on_end_of(settings),

@@ -88,7 +88,9 @@ class SimNode(WiredNode):
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             definitions=self._definitions,
             machine=self.registers,
-            sources={SOURCE: Source("sqlite", partial(SimTable, table), table.waited_for)} if table else {},
+            sources={SOURCE: Source("sqlite", partial(SimTable, table), table.waited_for, table.keep_ns)}
+            if table
+            else {},
             log_writer=lambda store: LogWriter(store, process.thread(), host.sync_ns, on_sync=self._synced),
             core=partial(SimRaft, world, self),
             applier=partial(SimApplier, world, self),

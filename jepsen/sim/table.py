@@ -21,11 +21,19 @@ T = TypeVar("T")
 SOURCE = "shop"
 POLL_S = 0.5
 LATENCY_MAX_S = 0.01
+KEEP_NS = 1000 * 86_400 * SECOND
+"""Longer than any clock jumps, so that every backup is young enough."""
 
 
 class Database:
-    def __init__(self, chance: Random) -> None:
+    def __init__(self, chance: Random, time_ns: Callable[[], int], *, keep_rows: bool = False) -> None:
         self.chance = chance
+        self._time_ns = time_ns
+        self.keep_ns = KEEP_NS if keep_rows else 0
+        self.inserted: set[str] = set()
+        self.withdrawn: set[str] = set()
+        """The operation ids of the rows that an operator or a restore of this database has removed."""
+        self.restored = False
         self.batch_rows = chance.choice((3, SqliteTable.batch_rows))
         """Often tiny, so that a short run has rows beyond the relay's first batch."""
         self.failing = 0.0
@@ -40,19 +48,51 @@ class Database:
         self.connection.executescript(SCHEMA)
 
     def insert(self, command: Command) -> None:
+        self.inserted.add(command.operation_id)
         times = [f"{at // SECOND}.{at % SECOND:09}" if at else None for at in command[5:7]]
         with self.connection:
             self.connection.execute(
-                "INSERT INTO fencepost_outbox (operation_id, resource, effect, lane, payload, not_before, deadline) "
-                "VALUES (?, ?, ?, ?, ?, ?, ?)",
-                (*command[:4], command.payload.decode(), *times),
+                "INSERT INTO fencepost_outbox (operation_id, resource, effect, lane, payload, not_before, deadline, "
+                "created_at) VALUES (?, ?, ?, ?, ?, ?, ?, datetime(?, 'unixepoch'))",
+                (*command[:4], command.payload.decode(), *times, self._time_ns() // SECOND),
             )
 
     def cancel(self, operation_id: str, *, in_time: bool) -> None:
         self.cancelled[operation_id] = in_time
         self.insert(Command(operation_id, *CANCELLATION, "", b"{}"))
 
+    def keeps(self, operation_id: str) -> bool:
+        return bool(self.keep_ns) and operation_id in self.inserted
+
+    def backup(self) -> bytes:
+        return self.connection.serialize()
+
+    def restore(self, backup: bytes) -> None:
+        """Go back to a backup. That undoes the application's later requests, unless the cluster has taken them."""
+        rows, cancellations = self.commands(), self.cancellations()
+        self.connection.deserialize(backup)
+        self.restored = True
+        self.withdrawn |= rows - self.commands()
+        self.cancelled |= dict.fromkeys(cancellations - self.cancellations(), False)
+
+    def cancellations(self) -> set[str]:
+        """The operation ids whose cancellations are still in the table."""
+        return self._ids("=")
+
+    def commands(self) -> set[str]:
+        """The operation ids whose own rows are still in the table."""
+        return self._ids("<>")
+
+    def _ids(self, comparison: str) -> set[str]:
+        query = f"SELECT operation_id FROM fencepost_outbox WHERE (resource, effect) {comparison} (?, ?)"
+        return {name for (name,) in self.connection.execute(query, CANCELLATION)}
+
+    def delete_refused(self) -> None:
+        with self.connection:
+            self.connection.execute("DELETE FROM fencepost_outbox WHERE error LIKE 'OPERATION_ID_REUSED%'")
+
     def delete(self, operation_id: str) -> None:
+        self.withdrawn.add(operation_id)
         with self.connection:
             self.connection.execute("DELETE FROM fencepost_outbox WHERE operation_id = ?", (operation_id,))
 

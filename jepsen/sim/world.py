@@ -68,6 +68,7 @@ class World:
         on_end: OnEndByEffect | None = None,
         application: Callable[[], Registers] = Registers,
         source: bool = False,
+        keep_rows: bool = False,
     ) -> None:
         self.application = application
         """Makes a node's state machine for plain proposals."""
@@ -107,7 +108,9 @@ class World:
             )
             for spec in resources
         }
-        self.database = Database(stream(seed, "database")) if source else None
+        self.database = (
+            Database(stream(seed, "database"), SimClock(self.agenda).time_ns, keep_rows=keep_rows) if source else None
+        )
         """The outbox table that every node has as its source, if any."""
         self.submitted: dict[str, Command] = {}
         """The commands of rows and of pipelining clients, by operation id and in the order of submission."""

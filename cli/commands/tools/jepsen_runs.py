@@ -98,8 +98,8 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
     cls=FencepostCommand,
     examples=("fencepost jepsen replay 7", "fencepost jepsen replay 7 --faults 0,2 --safety 4.5 --quiet-for 0 -v"),
     short_help="Replay one seed.",
-    help="Replay one seed exactly, or with fewer faults or for less time. With -v, prints the plan and the last events "
-    "on stderr; jepsen/README.md explains the format.\n\n"
+    help="Replay one seed exactly, or with fewer faults or for less time. A violation prints its reason and the last "
+    "events on stderr. With -v, every run prints its plan and last events; jepsen/README.md explains the format.\n\n"
     "Exit code 8 if anything was violated.",
 )
 @click.argument("seed", metavar="SEED", type=click.IntRange(0))
@@ -138,6 +138,7 @@ def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_pla
             kept = number if plan.kept is None else plan.kept[number]
             what = " ".join(f"{name}={value}" for name, value in fault.parameters.items())
             session.render.notice(f"{kept:4} {fault.at_ns / SECOND:10.3f} s  {fault.kind:24} {what}")
+    if result.failure or session.settings.verbose:
         session.render.notice(result.failure.text if result.failure else simulation.world.trace.story())
     row = _report(plan, result, mutant)
     if session.render.format in ("json", "tsv"):

@@ -15,12 +15,13 @@ from .calls import effects_of, text
 
 
 class SubmissionOrder(Property):
-    """The commands that one client or one table submitted to a lane take effect in that order, and none is lost.
+    """The commands that one client or one table submitted to a lane take effect in that order.
 
     A redrive gives a command a new place, and so does submitting it again after a restore has lost it.
     """
 
     name = "submission order"
+    spans_incarnations = True
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -29,7 +30,7 @@ class SubmissionOrder(Property):
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         ledger, submitted = self.ledger, self.ledger.world.submitted
-        for attempt in effects_of(call):
+        for attempt in effects_of(call) if call.token.incarnation == ledger.incarnation else ():
             name, lane = attempt.operation_id, (call.resource, attempt.lane)
             if attempt.lane and name in submitted and name not in ledger.redriven and name not in ledger.unknowable:
                 latest, order = self._latest.get(lane, name), list(submitted)
@@ -42,10 +43,13 @@ class SubmissionOrder(Property):
     def resource_restored(self, resource: OutsideResource) -> None:
         self._latest = {lane: name for lane, name in self._latest.items() if lane[0] != resource.name}
 
-    def finished(self) -> None:
-        lost = [name for name in self.ledger.world.submitted if name not in self.ledger.first_index]
-        if lost and self.ledger.incarnation == 1:
-            raise self.broken(f"these commands were submitted and never committed: {lost}")
+    def incarnation_began(self, kept_index: int) -> None:
+        """A restored cluster finds out that a lane has moved on by querying the later commands that it knows of."""
+        self._latest = {
+            lane: name
+            for lane, name in self._latest.items()
+            if self.ledger.world.resources[lane[0]].spec.queryable and name not in self.ledger.unknowable
+        }
 
 
 class CancelHolds(Property):
@@ -94,20 +98,35 @@ class TimelyCancelWins(Property):
     """A command is never sent to its resource if its cancellation committed with its row, or before it was due. Nor
     does its deadline make it a dead letter, which a redrive would send.
 
-    A restore can lose a cancellation that was delivered after the backup.
+    Without ``keep_rows``, a restore loses a cancellation that was taken after the backup.
     """
 
     name = "timely cancellation wins"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._cancelled_at: dict[str, int] = {}
+        self._lost: set[str] = set()
+
+    def _must_win(self, operation_id: str) -> bool:
+        database = self.ledger.world.database
+        return bool(database and database.cancelled.get(operation_id)) and operation_id not in self._lost
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
-        database = self.ledger.world.database
         for entry, changed in zip(entries, results, strict=True):
+            for command in changed if is_outbox(entry, CANCEL) else ():
+                self._cancelled_at.setdefault(command.operation_id, entry.index)
             for command in changed if is_outbox(entry, EXPIRY) else ():
-                if database and database.cancelled.get(command.operation_id) and self.ledger.incarnation == 1:
+                if self._must_win(command.operation_id):
                     raise self.broken(f"{command.operation_id!r} was cancelled in time, and expired at {entry.index}")
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
-        database = self.ledger.world.database
         for attempt in call.attempts:
-            if database and database.cancelled.get(attempt.operation_id) and self.ledger.incarnation == 1:
+            if self._must_win(attempt.operation_id):
                 raise self.broken(f"{attempt.operation_id!r} was cancelled in time, and was sent in {text(call)}")
+
+    def incarnation_began(self, kept_index: int) -> None:
+        if (database := self.ledger.world.database) and not database.keep_ns:
+            later = {name for name, index in self._cancelled_at.items() if index > kept_index}
+            self._lost = (later | self.ledger.unknowable) - database.cancellations()

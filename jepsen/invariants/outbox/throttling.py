@@ -46,9 +46,21 @@ class RateHolds(Property):
 
     The limit applies when an attempt starts, but this check counts the attempt when it is sent, which can be much
     later. To cover that delay, the check also allows for as many waiting batches as two leaders can have.
+
+    T is cluster time. If wrong clocks step it forward, the step counts as time that has passed. ``MajorityTime`` checks
+    that the clocks allowed the step.
     """
 
     name = "rate"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._leads_ns: dict[int, int] = {}
+        """How far the sender's cluster time was ahead of true time, by the time at which a call was sent."""
+
+    def leaving(self, node: ObservedNode, resource: str, token: FencingToken) -> None:
+        self._leads_ns[self.ledger.now_ns] = node.node.loop.cluster_time_ns() - self.ledger.now_ns
 
     def finished(self) -> None:
         for resource in self.ledger.world.resources.values():
@@ -58,8 +70,10 @@ class RateHolds(Property):
     def _check(self, resource: OutsideResource) -> None:
         spec = resource.spec
         interval_ns, most = spec.dispatch.interval_ns, spec.dispatch.burst + 2 * spec.concurrency * spec.batch_limit
-        paid_until_ns = 0
+        paid_until_ns = lead_ns = 0
         for call in sorted(resource.calls, key=lambda call: call.sent_ns):
+            before_ns, lead_ns = lead_ns, self._leads_ns.get(call.sent_ns, lead_ns)
+            paid_until_ns -= max(lead_ns - before_ns, 0)
             paid_until_ns = max(paid_until_ns, call.sent_ns) + len(call.attempts) * interval_ns
             if paid_until_ns - call.sent_ns > most * interval_ns:
                 raise self.broken(

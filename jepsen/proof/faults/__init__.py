@@ -2,7 +2,20 @@
 
 from __future__ import annotations
 
-from . import clients, clock, disk, features, histories, holders, membership, network, operators, process, resource
+from . import (
+    clients,
+    clock,
+    disk,
+    features,
+    forgetting,
+    histories,
+    holders,
+    membership,
+    network,
+    operators,
+    process,
+    resource,
+)
 from .kind import KINDS, Kind
 
 __all__ = [
@@ -12,6 +25,7 @@ __all__ = [
     "clock",
     "disk",
     "features",
+    "forgetting",
     "histories",
     "holders",
     "membership",

@@ -13,6 +13,7 @@ from . import (
     protocol,
     resource,
     scopes,
+    sources,
     storage,
     transport,
 )
@@ -29,6 +30,7 @@ MUTANTS: dict[str, Mutant] = {
         effects,
         answers,
         features,
+        sources,
         resource,
         scopes,
         checkers,

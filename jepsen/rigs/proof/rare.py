@@ -41,6 +41,10 @@ def _features(kinds: str, faults: int = 2, **settings: int | str) -> Focus:
     return Focus(kinds, {"resources": "ledger", "on_dead": "continue", **usual, **settings}, faults=faults)
 
 
+_WRONG_DISKS = _features("cluster.wrong-disks", 1, level=5)
+_OLDER_SOURCE = _features("source.restore", 1, level=5)
+_KEPT = _features("clients.rows cluster.restore", 3, level=5, keep_rows=1, resources="naked")
+
 RARE = {
     "votes in a joint configuration are counted among the new voters only": Focus(
         "network.partition", {"delay_spread_us": 700, "sync_spread_us": 100_000}, "joint-committed", nodes=5
@@ -147,6 +151,19 @@ RARE = {
     "on_end_in_lane is ignored": _NEWEST_ENDINGS,
     "the newest follow-up goes first": _ENDINGS,
     "waiting follow-ups are not in a snapshot": _RESTARTS,
+    # A log or a source that goes back in time
+    "a log that lacks unfinished commands goes on": _WRONG_DISKS,
+    "the first leader does not wait for its sources": _features(
+        "cluster.wrong-disks operator.backlog", 20, level=5, resources="keyed"
+    ),
+    "an older log is not noticed": _WRONG_DISKS,
+    "a current log is taken for an older one": _features("clients.rows process.kill", 4, level=5),
+    "a restored source is not noticed": _OLDER_SOURCE,
+    "a row of a restored source is taken for a repeat": _OLDER_SOURCE,
+    "a restore does not report the rows that it lost": _KEPT._replace(settings={**_KEPT.settings, "keep_rows": 0}),
+    "kept rows are not entered": _KEPT,
+    "kept rows count as never sent": _KEPT,
+    "kept cancellations are not repeated": _KEPT._replace(settings={**_KEPT.settings, "resources": "ledger"}),
     # Features that meet
     "a command is executed to find out whether it can be cancelled": _features(
         "operator.pause membership.transfer", 6, level=3, queryable=0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from fencepost.jepsen.invariants.outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
+from fencepost.jepsen.invariants.outbox.rows import NothingVanishes
 from fencepost.jepsen.sim.resource import ResourceCall
 from fencepost.jepsen.sim.table import Database
 from fencepost.outbox.requests import Wait
@@ -26,8 +27,8 @@ def test_effects_out_of_order_and_lost_submissions_are_found() -> None:
         it.tell(SubmissionOrder, call_with(it, "a"))
         with it.breaks(SubmissionOrder, "'b' was submitted before 'c'"):
             it.tell(SubmissionOrder, call_with(it, "b"))
-        with it.breaks(SubmissionOrder, "never committed"):
-            it.of(SubmissionOrder).finished()
+        with it.breaks(NothingVanishes, "not in the log"):
+            it.of(NothingVanishes).finished()
 
 
 def test_only_an_earlier_leader_or_a_redrive_may_follow_a_cancellation_with_an_attempt() -> None:
@@ -45,7 +46,7 @@ def test_only_an_earlier_leader_or_a_redrive_may_follow_a_cancellation_with_an_a
 
 def test_only_a_cancellation_that_came_too_late_may_be_followed_by_a_call() -> None:
     with scene() as it:
-        it.world.database = Database(Random(0))
+        it.world.database = Database(Random(0), lambda: 0)
         it.world.database.cancel("late", in_time=False)
         it.world.database.cancel("timely", in_time=True)
         it.tell(TimelyCancelWins, call_with(it, "late"))

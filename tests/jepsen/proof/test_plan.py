@@ -31,7 +31,7 @@ def test_plans_together_cover_all_fault_types_although_each_plan_uses_few() -> N
     plans = [plan_of(seed) for seed in SEEDS]
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
     assert {plan.hard_state for plan in plans} == {*INITIAL_STATES, ""}
-    assert {plan.nodes for plan in plans} == {3, 5}
+    assert {plan.nodes for plan in plans} == {1, 3, 5}
     assert all(len({fault.kind for fault in plan.faults} - {*HOLDER_KINDS, *EXTRAS}) <= 8 for plan in plans)
     for plan in plans:
         options_of(plan.settings)  # Raises if the settings are inconsistent.

@@ -17,6 +17,8 @@ from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
 from fencepost.jepsen.rigs.proof.measures import measure
 
+from ...cli import running
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -78,6 +80,38 @@ def test_cluster_continues_after_a_disaster(kind: str) -> None:
     assert result.failure is None, result.failure and result.failure.text
     assert result.faults[kind] == 1
     assert [node.directory.incarnation for node in run.world.members()] == [2, 2, 2]
+
+
+def happened(nodes: int, *faults: tuple[str, dict]) -> set[str]:
+    """Run these faults two seconds apart, and return the kinds that took effect."""
+    focus = Focus("source.restore", {"level": 5, "resources": "ledger", "think_ms": 3000}, nodes=nodes)
+    timed = tuple(Fault((4 + 2 * place) * SECOND, *fault) for place, fault in enumerate(faults))
+    result, _ = run_plan(plan_of(1, BRIEF, focus=focus)._replace(hard_state="", safety_ns=9 * SECOND, faults=timed))
+    assert result.failure is None, result.failure and result.failure.text
+    return set(result.faults)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        ("cluster.wrong-disks", {"disks": "empty", "due_s": 30}),
+        ("cluster.wrong-disks", {"disks": "older", "due_s": 30}),
+        ("source.restore", {"nodes": "running"}),
+    ],
+)
+def test_log_and_source_notice_that_the_other_has_forgotten(nodes, fault) -> None:
+    assert fault[0] in happened(nodes, fault)
+
+
+def test_disk_that_is_damaged_and_then_wiped_owes_no_log() -> None:
+    rot = {"role": "follower", "pick": 0, "place": 591364977, "mask": 55, "for_ns": SECOND}
+    assert {"disk.rot", "cluster.lose-volumes"} <= happened(3, ("disk.rot", rot), ("cluster.lose-volumes", {"pick": 0}))
+
+
+def test_replay_gives_the_reason_of_a_violation_unasked() -> None:
+    result = running.run("jepsen", "replay", "4", "--faults", "none", "--mutant", "resources are not claimed")
+    assert "PropertyViolated: activation barrier: " in result.stderr
 
 
 def one_fault(kind: str) -> Plan:
