@@ -263,6 +263,12 @@ class InstanceChanged(HandshakeRefused):
     code = "INSTANCE_CHANGED"
 
 
+class NotAMember(HandshakeRefused):
+    """The node was removed from the cluster. Its id is never used again."""
+
+    code = "NOT_A_MEMBER"
+
+
 class HistoryConflict(HandshakeRefused):
     """Two nodes come from different foundings, backups or recoveries, or one is excluded because it lost its data."""
 

@@ -31,7 +31,7 @@ from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder,
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .outbox.follow_ups import OneFollowUp
 from .outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
-from .outbox.rows import NoFalseAlarm, NothingVanishes
+from .outbox.rows import NothingVanishes
 from .outbox.rules import OutboxRules
 from .outbox.throttling import PauseHolds, RateHolds
 from .property import HOOKS, DiskFate, Property
@@ -93,7 +93,6 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     TimelyCancelWins,
     SubmissionOrder,
     NothingVanishes,
-    NoFalseAlarm,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,

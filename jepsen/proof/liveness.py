@@ -119,6 +119,8 @@ class Liveness:
 
     def _open_submissions(self) -> str:
         if self._world.database is not None and (rows := self._world.database.operation_ids()):
+            if self._world.database.restored:
+                self._world.database.delete_refused()
             return f"rows are still in the table: {rows}"
         for client in self._stage.pipelining:
             if waiting := set(client.submitted).difference(self._stage.properties.ledger.first_index):

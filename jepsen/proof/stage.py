@@ -12,6 +12,7 @@ from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
+from ..invariants.outbox.rows import NoFalseAlarm
 from ..invariants.outbox.waiting import BoundedWait, HonestHealth
 from ..sim.files.disk import SimDisk
 from ..sim.users.clients import Client
@@ -67,6 +68,7 @@ class Stage:
             self.properties.add(self.tally)
             self.properties.add(BoundedWait(self.properties.ledger))
             self.properties.add(HonestHealth(self.properties.ledger))
+            self.properties.add(NoFalseAlarm(self.properties.ledger))
             self.properties.add(EarlyExpiry(self.properties.ledger))
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
-from ...base.errors import AcknowledgedLost, FencepostError
+from ...base.errors import AcknowledgedLost, FencepostError, NotAMember
 from ...raft.core.level import LevelUnsupported
 from ...raft.core.messages import AppendEntries, ClockQuery, ClockReading, InstallSnapshot, Message, StateDigest
 from ...raft.ports import Clock, PeerHandler, Randomness
@@ -22,7 +22,7 @@ from ..connection import FramedConnection
 from ..server import Port
 from ..tls.node import NodeTls
 from ..wire.codec import Hello, Welcome, encode_message
-from ..wire.handshake import AlreadyRunning, LocalNode, NotAMember
+from ..wire.handshake import AlreadyRunning, LocalNode
 from .identities import PeerIdentities
 from .link import DialledConnection, LinkStatus, PeerLimits, PeerLink
 from .port import PeerConnection

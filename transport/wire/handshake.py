@@ -26,6 +26,7 @@ from ...base.errors import (
     HandshakeRefused,
     IncarnationMismatch,
     InstanceChanged,
+    NotAMember,
 )
 from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels
 from ..address import dialable
@@ -45,12 +46,6 @@ NODE_ID_BYTES_MAX = 255
 
 PEER = "peer"
 CLIENT = "client"
-
-
-class NotAMember(HandshakeRefused):
-    """The node was removed from the cluster. Its id is never used again."""
-
-    code = "NOT_A_MEMBER"
 
 
 class AlreadyRunning(DirectoryCopied):

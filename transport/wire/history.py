@@ -22,11 +22,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
 
-from ...base.errors import BootstrapMismatch, FencepostError, HistoryConflict, IncarnationMismatch, InstanceChanged
+from ...base.errors import (
+    BootstrapMismatch,
+    FencepostError,
+    HistoryConflict,
+    IncarnationMismatch,
+    InstanceChanged,
+    NotAMember,
+)
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...raft.core.configuration import Configuration
-from .handshake import NotAMember
 
 _log = get_logger("fencepost.transport")
 

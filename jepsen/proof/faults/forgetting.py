@@ -163,8 +163,8 @@ def _restore_source(stage: Stage, database: Database, backup: bytes, killed: boo
     _require("reused" in database.operation_ids(), "a row of a restored source was deleted as a repeat")
 
     # The operator follows the finding's advice. All refused rows are the commands that the cluster already has.
+    database.delete_refused()
     job = stage.other_client().call("cluster.accept")
     world.run_until(lambda: job.ended_ns, within_ns=PATIENCE_S * SECOND, what="the loss to be accepted")
     world.run_for(WATCH_NS)
-    database.delete_refused()
     _require(not reports_disagreement(world), "health still reports a loss that was accepted")

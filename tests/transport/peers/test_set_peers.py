@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from fencepost.base.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError, NotAMember
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, PreVote
 from fencepost.transport.peers.network import PeerTransport
 from fencepost.transport.wire import codec
-from fencepost.transport.wire.handshake import NotAMember, hello_to_peer
+from fencepost.transport.wire.handshake import hello_to_peer
 
 from ..listener_helpers import bodies
 from ..peer_world import LIMITS, Recorder, transport_of, until

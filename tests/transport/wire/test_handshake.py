@@ -7,13 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from fencepost.base.errors import BootstrapMismatch, HandshakeRefused, Outcome
+from fencepost.base.errors import BootstrapMismatch, HandshakeRefused, NotAMember, Outcome
 from fencepost.transport.wire.codec import Hello
 from fencepost.transport.wire.handshake import (
     CLIENT_VERSION,
     NODE_ID_BYTES_MAX,
     PEER_VERSION,
-    NotAMember,
     check_client_hello,
     check_peer_hello,
     check_welcome,
