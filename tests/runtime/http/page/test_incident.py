@@ -145,9 +145,8 @@ async def test_bulk_redrive_leaves_out_a_command_whose_cancellation_was_requeste
     await confirm(page, "Redrive 1 command")
     await shows(page, "done for 1 of 1", "#toast")
     assert (await command(site, "payout-1"))["cancel_asked_ns"]
-    await site.reaches("payout-2", "dead")
-    for name in ("payout-1", "payout-2"):
-        await site.client.discard(name)
+    await site.reaches("payout-2", "succeeded")
+    await site.client.discard("payout-1")
 
 
 async def test_a_failed_command_can_be_sent_again_from_the_page(page, site):
