@@ -89,17 +89,17 @@ function* nodeFindings(cluster) {
 function* healthFindings({ leader, best, resources, sources }) {
   for (const { subject, name, severity, cause, message, remedy, command } of best.findings) {
     if (cause === "starting") continue;
-    const who = [{ resource: "", source: "Source ", cluster: "Cluster " }[subject], code(name)];
+    const who = [{ resource: "", source: "Source ", cluster: "Cluster " }[subject],
+      subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
     const list = (text) => [who, " has ", link(text, "commands", { resource: name, state: cause }), "."];
-    const state = severity in HEALTH_TONES && ` is ${severity}`;
     const show = command && [" ", link("Show the command", "command", { id: command })];
     if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);
     else if (cause === "dead") yield list(card ? plural(card.dead, "dead letter") : message);
     else if (cause === "refused-rows") yield [who, ` has ${message}.`];
     // The card shows this finding's message and remedy.
-    else if (cause === "paused" || card?.health.last_error === message) yield [who, state, ".", show];
-    else yield [who, state, `: ${shorten(message)}.`, show || (remedy && [muted(" Next step: "), remedy])];
+    else if (cause === "paused" || card?.health.last_error === message) yield [who, ` is ${severity}.`, show];
+    else yield [who, `: ${shorten(message)}.`, show || (remedy && [muted(" Next step: "), remedy])];
   }
   for (const { name, health, activation } of leader ? resources : []) {
     if (health.state === "ok" && activation !== "active") yield [code(name), " is not active."];
