@@ -19,6 +19,8 @@ from ..state.record import AT_REST
 from .coordinator import EffectsCoordinator
 from .scans import SLICE, Scan, in_slices
 
+UNDEFINED_NAMES_MAX = 100
+"""Clients can submit commands for any name, so only this many undefined resources are examined at a time."""
 REST_PER_COMMAND_NS = SECOND // 5000
 """The pause after a search, for each command that it visited. Searches then take a few percent of the loop at most."""
 
@@ -69,6 +71,13 @@ class ProgressWatch(LoopObserver):
         if self._search is not None:
             self._loop.soon(self._loop.wake)
 
+    def names(self) -> list[str]:
+        """The defined resources, and the other names that have unfinished commands or dead letters."""
+        defined, dead = self._effects.managed, self._machine.dead
+        others = (name for name, each in self._machine.pending.items() if (each or dead[name]) and name not in defined)
+        # Names with unfinished commands come first, because only they fail the plain check.
+        return [*defined, *sorted(others, key=lambda name: not self._machine.pending[name])[:UNDEFINED_NAMES_MAX]]
+
     def longest_waits(self) -> dict[str, Waiting]:
         """By resource, the command that has not advanced for longest. Young commands may be left out.
 
@@ -90,7 +99,8 @@ class ProgressWatch(LoopObserver):
 
     def _search_all(self) -> Scan:
         found, visited, term = {}, 0, self._loop.raft.current_term
-        for name, pending in list(self._machine.pending.items()):
+        for name in self.names():
+            pending = self._machine.pending.get(name, {})
             oldest = next(iter(pending.values()), None)
             if oldest is None or oldest.submitted_ns > self._effects.now_ns() - self._stall_after_ns:
                 continue
@@ -103,4 +113,4 @@ class ProgressWatch(LoopObserver):
                 visited += len(part)
                 yield len(part)
         self._found, self.searched_term = found, term
-        self._search_at = self._loop.now() + min(visited * REST_PER_COMMAND_NS, self._stall_after_ns // 10)
+        self._search_at = self._loop.now() + visited * REST_PER_COMMAND_NS

@@ -7,6 +7,7 @@ import pytest
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.jepsen.sim import node as sim_node
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
+from fencepost.outbox.dispatch.progress_watch import UNDEFINED_NAMES_MAX
 from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.handlers import Retryable
 from fencepost.outbox.health import findings
@@ -230,6 +231,15 @@ def test_discarding_an_old_dead_letter_is_no_progress():
         shop.advance(STALL_S + 1)
         shop.reply(leader, "command.discard", id="bad")
         assert shop.stalled() == ["waiting"]
+
+
+def test_findings_for_undefined_names_are_bounded():
+    with Shop() as shop:
+        shop.active_leader()
+        for number in range(UNDEFINED_NAMES_MAX + 1):
+            shop.order(str(number), resource=f"typo-{number}")
+        shop.advance(STALL_S + 1)
+        assert len(shop.stalled()) == UNDEFINED_NAMES_MAX
 
 
 def test_stall_is_found_behind_more_commands_than_one_turn_visits():
