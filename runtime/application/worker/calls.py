@@ -12,6 +12,8 @@ from ....base.errors import FenceError, FencepostError, ResourceUnavailable
 from ....base.forks import reset_signals_in_children
 from ....base.logs import get_logger
 from ....outbox.dispatch.calls.batch import storable
+from ....outbox.health.facts import Facts, ResourceFacts
+from ....outbox.health.findings import assess
 from ....outbox.resource import Found, Guarantee
 from ....outbox.state.codec import OMITTED_RESULT
 from ....resources.common.handlers import TIMEOUT_NS
@@ -55,7 +57,8 @@ class CallHandler:
     async def answer(self, method: str, header: Callable[[str], str], body: bytes) -> HttpAnswer:
         """Answer one HTTP request. ``header(name)`` returns the value of a request header, or an empty string."""
         if method in ("GET", "HEAD"):  # A load balancer's health check.
-            hung = "; ".join(each.hung for each in self._runners.values() if each.hung)
+            resources = {each.name: ResourceFacts(hung=each.hung) for each in self._runners.values()}
+            hung = "; ".join(each.message for each in assess(Facts(resources=resources)))
             health = {"worker": "hung", "error": hung} if hung else {"worker": "ready"}
             return HttpAnswer(503 if hung else 200, msgspec.json.encode(health) if method == "GET" else b"")
         status, received = 200, time.time()

@@ -108,6 +108,22 @@ def test_health_includes_a_source_and_an_undefined_resource_that_are_not_ok(shop
         assert (shop.cli(*check).exit_code, shop.cli(*check, "--strict").exit_code) == (0, 8)
 
 
+def test_source_that_a_release_has_lost_fails_the_check_until_that_is_accepted(shop):
+    @shop.outbox.effect(resource="bank")
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single():
+        shop.order(pay, 1)
+        assert shop.cli("wait", "--for", "command=order-1:done").exit_code == 0
+    shop.outbox = Outbox()
+    with shop.single():
+        result = shop.cli("check", "health")
+        assert (result.exit_code, "fencepost cluster accept app" in result.stdout) == (8, True)
+        assert shop.cli("cluster", "accept", "app").exit_code == 0
+        assert shop.cli("check", "health", "--strict").exit_code == 0
+
+
 @pytest.mark.parametrize(("file", "errors"), [("shop.db", 0), ("other.db", 1)])
 def test_rows_that_go_to_another_file_are_logged_once(shop, caplog, file, errors):
     @shop.outbox.effect(resource="bank")
