@@ -78,8 +78,7 @@ class HealthMonitor(LoopObserver):
         applied = leads and loop.applier.last_applied >= loop.term_start_index()
         measures = applied or (leads and loop.now() >= self._elected_at + self._stall_after_ns)
         waits = self.progress.longest_waits() if measures else {}
-        names = [name for name, pending in self._machine.pending.items() if pending or self._machine.dead[name]]
-        resources = {name: self._resource(name) for name in sorted({*effects.managed, *names, *waits})}
+        resources = {name: self._resource(name) for name in sorted({*self.progress.names(), *waits})}
         for session in effects.sessions():
             resources[session.name].dispatch = session.facts(now_ns)
         for name, wait in waits.items():
