@@ -36,6 +36,14 @@ def find_program(*names: str, package: str) -> str:
     )
 
 
+def child_command(command: list[str], ending: signal.Signals = signal.SIGKILL, user: str | None = None) -> list[str]:
+    """On Linux, make the command run as ``user``, and get ``ending`` when the thread that started it ends."""
+    if shutil.which("setpriv") is None:
+        return command
+    account = [] if user is None else [f"--reuid={user}", f"--regid={user}", "--clear-groups"]
+    return ["setpriv", *account, "--pdeathsig", ending.name, "--", *command]
+
+
 class Server:
     """A process on a free loopback port that runs during a ``with`` or ``async with`` block.
 
@@ -108,10 +116,7 @@ class Server:
             time.sleep(0.01)
 
     def _as_user(self, command: list[str]) -> list[str]:
-        if shutil.which("setpriv") is None:
-            return command
-        user = [] if self.user is None else [f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups"]
-        return ["setpriv", *user, "--pdeathsig", self.crash_signal.name, "--", *command]
+        return child_command(command, self.crash_signal, self.user)
 
 
 class PostgresServer(Server):
@@ -144,3 +149,35 @@ class PostgresServer(Server):
     def ready(self) -> bool:
         probe = [find_program("pg_isready", package="postgresql"), "-q", "-d", self.url]
         return super().ready() and subprocess.run(probe).returncode == 0
+
+
+_NGINX = """
+daemon off;
+user root;  # If the tests run as root, the default user could not enter their folders. Otherwise this is ignored.
+pid nginx.pid;
+events {}
+http {
+    access_log off;
+    client_body_temp_path body;
+    proxy_temp_path proxy;
+    fastcgi_temp_path fastcgi;
+    uwsgi_temp_path uwsgi;
+    scgi_temp_path scgi;
+    include site.conf;
+}
+"""
+
+
+class Nginx(Server):
+    """nginx with one worker process. The file ``site`` is the content of its http block."""
+
+    name = "nginx"
+    crash_signal = signal.SIGTERM  # Unlike SIGKILL, this also ends the worker process.
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.site = folder / "site.conf"
+
+    def command(self) -> list[str]:
+        (self.folder / "nginx.conf").write_text(_NGINX)
+        return [find_program("nginx", package="nginx"), "-p", str(self.folder), "-e", "stderr", "-c", "nginx.conf"]

@@ -5,39 +5,17 @@ import subprocess
 
 import pytest
 
-from fencepost.jepsen.rigs.servers import Server
+from fencepost.jepsen.rigs import servers
 
 from ..waiting import eventually_async
 from .program import require
 
-CONFIGURATION = """
-daemon off;
-user root;  # If the tests run as root, the default user could not enter their folders. Otherwise this is ignored.
-pid nginx.pid;
-events {}
-http {
-    access_log off;
-    client_body_temp_path body;
-    proxy_temp_path proxy;
-    fastcgi_temp_path fastcgi;
-    uwsgi_temp_path uwsgi;
-    scgi_temp_path scgi;
-    include site.conf;
-}
-"""
 
-
-class Nginx(Server):
-    name = "nginx"
-    crash_signal = signal.SIGTERM  # Unlike SIGKILL, this also ends the worker process.
-
-    def command(self):
-        (self.folder / "nginx.conf").write_text(CONFIGURATION)
-        return [require("nginx", package="nginx"), "-p", str(self.folder), "-e", "stderr", "-c", "nginx.conf"]
-
+class Nginx(servers.Nginx):
     async def serve(self, site):
         """Start or reload with ``site`` as the content of the http block. No earlier configuration is in use after."""
-        (self.folder / "site.conf").write_text(site)
+        require("nginx", package="nginx")
+        self.site.write_text(site)
         if self.process is None:
             await self.start()
             return

@@ -1,0 +1,95 @@
+"""The load: customers who place and cancel orders through the shop's web servers."""
+
+from __future__ import annotations
+
+import json
+import math
+import random
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection, HTTPException
+from typing import Any
+
+from .rules import Order
+
+
+class Customers:
+    def __init__(self, ports: list[int], seed: int, count: int) -> None:
+        self.names = [f"customer{number}" for number in range(count)]
+        self.orders: dict[int, Order] = {}
+        self.limit = math.inf
+        """Customers stop ordering by themselves at this number of orders."""
+        self.turn = threading.RLock()
+        """Held during a request. Others may hold it to keep the customers waiting."""
+        self._ports = list(ports)
+        self._random = random.Random(f"customers {seed}")
+        self._cancel_at: dict[int, float] = {}
+
+    def post(self, view: str, **arguments: object) -> bool:
+        """Whether the shop confirmed the request. A request that may have arrived is not repeated."""
+        for port in list(self._ports):
+            self._ports.reverse()
+            with closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
+                try:
+                    connection.request("POST", f"/{view}", json.dumps(arguments))
+                    return connection.getresponse().status == 200
+                except ConnectionRefusedError:
+                    continue
+                except (OSError, HTTPException):
+                    break
+        return False
+
+    def place(self, customer: str = "", *, in_s: float = 0, declined: bool = False, abandoned: bool = False) -> Order:
+        """Place an order, by default for the first customer. The shop rolls an abandoned one back."""
+        with self.turn:
+            now = time.time()
+            order = Order(len(self.orders) + 1, customer or self.names[0], now, declined, now + in_s if in_s else None)
+            self.orders[order.ticket] = order
+            order.confirmed = self.post("place", order=_form(order), abandoned=abandoned) and not abandoned
+            return order
+
+    def submit(self, order: Order, *commands: str) -> bool:
+        return self.post("submit", order=_form(order), commands=commands)
+
+    def cancel(self, order: Order) -> None:
+        with self.turn:
+            order.cancel_requested = True
+            if self.submit(order, "cancel") and order.confirmed:
+                order.cancelled_at = time.time()
+
+    @contextmanager
+    def shopping(self, pause_s: float) -> Iterator[None]:
+        closed = threading.Event()
+        with ThreadPoolExecutor(1) as thread:
+            done = thread.submit(self._shop, pause_s, closed)
+            try:
+                yield
+            finally:
+                closed.set()
+                done.result()
+
+    def _shop(self, pause_s: float, closed: threading.Event) -> None:
+        next_at = 0.0
+        while not closed.wait(min(pause_s, 0.1)):
+            now = time.time()
+            for ticket in [ticket for ticket, at in self._cancel_at.items() if at <= now]:
+                del self._cancel_at[ticket]
+                self.cancel(self.orders[ticket])
+            if now >= next_at and len(self.orders) < self.limit:
+                next_at = now + pause_s
+                self._order_something()
+
+    def _order_something(self) -> None:
+        draw = self._random.random
+        in_s = 2 + 4 * draw() if draw() < 0.3 else 0
+        order = self.place(self._random.choice(self.names), in_s=in_s, declined=draw() < 0.05, abandoned=draw() < 0.03)
+        if order.confirmed and draw() < (0.6 if in_s else 0.05):
+            # The cancellation comes at once, in good time, or in a race with the charge.
+            self._cancel_at[order.ticket] = order.placed_at + in_s * self._random.choice([0, 0.5, 0.8, 1])
+
+
+def _form(order: Order) -> dict[str, Any]:
+    return {"ticket": order.ticket, "customer": order.customer, "declined": order.declined, "due": order.due}

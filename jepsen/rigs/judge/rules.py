@@ -1,0 +1,181 @@
+"""What the judge knows, and what it concludes from that. Nothing here does I/O or reads a clock."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+STALL_AFTER_S = 10
+PATIENCE_S = STALL_AFTER_S + 15
+"""How long work may stand still while the check passes."""
+CLOCK_ERROR_S = 0.25
+LEDGERS = 3
+"""The number of lanes for bookings."""
+FINAL = ("succeeded", "failed", "cancelled")
+"""The endings that wait for nobody."""
+
+
+class Violation(Exception):
+    def __init__(self, rule: int, message: str) -> None:
+        super().__init__(f"rule {rule}: {message}")
+
+
+class Work(NamedTuple):
+    """One command. The ticket of the recurring job is its period."""
+
+    effect: str
+    ticket: int
+
+    def __str__(self) -> str:
+        return f"{self.effect}-{self.ticket}"
+
+
+class Exemption(Enum):
+    """Everything that the judge excuses. jepsen/README.md gives the manual's sentence for each."""
+
+    REDRIVEN = "redriven"
+    RESUBMITTED = "resubmitted"
+    ENDED_AGAIN = "ended again"
+    CANCELLATION_FORGOTTEN = "cancellation forgotten"
+    LOST_WITH_DATABASE = "lost with the database"
+    CLOCK_AHEAD = "clock ahead"
+
+
+@dataclass
+class Order:
+    """What a customer has asked for. Orders are placed one after another, in the order of their tickets."""
+
+    ticket: int
+    customer: str
+    placed_at: float
+    declined: bool = False
+    due: float | None = None
+    confirmed: bool = False
+    """Whether the shop answered. Otherwise the order may commit at any time, or never."""
+    cancel_requested: bool = False
+    cancelled_at: float = math.inf
+    """When the shop confirmed the cancellation."""
+    found_unpaid: bool = False
+    """Whether an operator has resolved the charge as failed after its cancellation."""
+
+    def cancelled_in_time(self) -> bool:
+        return self.found_unpaid or (self.due is not None and self.cancelled_at < self.due - CLOCK_ERROR_S)
+
+
+class Row(NamedTuple):
+    """An order in the shop's table, with the endings that were reported back."""
+
+    id: int
+    charge: str | None
+    mail: str | None
+
+
+@dataclass
+class Evidence:
+    orders: dict[int, Order]
+    rows: dict[int, Row]
+    applied: list[tuple[Work, float]]
+    """What took effect and when, in the order in which each target recorded it."""
+    period_s: float
+    ordered_follow_ups: bool = True
+    exempt: dict[Exemption, Counter[Work]] = field(default_factory=lambda: defaultdict(Counter))
+
+    def excuses(self, work: Work, *exemptions: Exemption) -> bool:
+        return any(work in self.exempt[each] for each in exemptions)
+
+    def next_renewal(self) -> Work:
+        past = [*dict(self.applied), *self.exempt[Exemption.LOST_WITH_DATABASE]]
+        return Work("renew", 1 + max((work.ticket for work in past if work.effect == "renew"), default=0))
+
+    def unfinished(self) -> dict[Work, float]:
+        """The committed work that has not ended and been reported back, with the time from which it was due."""
+        applied = dict(self.applied)
+        renewed_at = max((at for work, at in self.applied if work.effect == "renew"), default=0)
+        found = {self.next_renewal(): renewed_at + self.period_s}
+        for ticket, row in self.rows.items():
+            order = self.orders[ticket]
+            if row.charge not in FINAL:
+                found[Work("charge", ticket)] = min(order.due or order.placed_at, order.cancelled_at)
+            if row.mail not in FINAL:
+                found[Work("mail", ticket)] = order.placed_at
+            if Work("book", ticket) not in applied:
+                found[Work("book", ticket)] = order.placed_at
+        return {work: due for work, due in found.items() if not self.excuses(work, Exemption.LOST_WITH_DATABASE)}
+
+
+# -- rule 1 -------------------------------------------------------------------------------------------
+
+
+def wrong_effects(evidence: Evidence) -> Iterator[str]:
+    for work, count in Counter(work for work, _ in evidence.applied).items():
+        if count > 1 + evidence.exempt[Exemption.ENDED_AGAIN][work]:
+            yield f"{work} took effect {count} times"
+    yield from _out_of_order(evidence)
+    for work, at in evidence.applied:
+        if work.effect == "renew":
+            continue
+        order = evidence.orders[work.ticket]
+        if work.ticket not in evidence.rows and not evidence.excuses(work, Exemption.LOST_WITH_DATABASE):
+            yield f"{work} took effect, although its order was not committed"
+        if work.effect == "charge" and not evidence.excuses(work, Exemption.CLOCK_AHEAD):
+            if order.cancelled_in_time() and not evidence.excuses(work, Exemption.CANCELLATION_FORGOTTEN):
+                yield f"{work} took effect after a timely cancellation"
+            if order.due and at < order.due - CLOCK_ERROR_S:
+                yield f"{work} took effect {order.due - at:.1f} s before its time"
+
+
+def _out_of_order(evidence: Evidence) -> Iterator[str]:
+    latest: dict[tuple[str, str], Work] = {}
+    for work in dict(evidence.applied):
+        if lane := _lane(evidence, work):
+            ahead = latest[work.effect, lane] = max(work, latest.get((work.effect, lane), work))
+            moved = evidence.excuses(work, Exemption.REDRIVEN, Exemption.RESUBMITTED)
+            if ahead != work and evidence.orders[work.ticket].confirmed and not moved:
+                yield f"{ahead} overtook {work} in lane {lane}"
+
+
+def _lane(evidence: Evidence, work: Work) -> str:
+    if work.effect == "renew" or (work.effect == "charged" and not evidence.ordered_follow_ups):
+        return ""
+    if work.effect == "book":
+        return f"ledger-{evidence.rows[work.ticket].id % LEDGERS}"
+    order = evidence.orders[work.ticket]
+    return "" if order.due and work.effect != "mail" else order.customer
+
+
+# -- rule 2 -------------------------------------------------------------------------------------------
+
+
+def wrong_reports(evidence: Evidence) -> Iterator[str]:
+    """Compare the endings in the shop's table with the providers' records, once all work has ended."""
+    applied = dict(evidence.applied)
+    for ticket, row in evidence.rows.items():
+        order = evidence.orders[ticket]
+        for work, state in (Work("charge", ticket), row.charge), (Work("mail", ticket), row.mail):
+            may_fail = work.effect == "charge" and (order.declined or order.cancel_requested)
+            if state in FINAL and (state == "succeeded") != (work in applied):
+                yield f"{work} is reported as {state}, but took {'effect' if work in applied else 'no effect'}"
+            elif state in FINAL and state != "succeeded" and not may_fail:
+                yield f"{work} is reported as {state}, although nobody declined or cancelled it"
+
+
+class Silence:
+    """Measures how long the oldest due work has stood still while the check passed.
+
+    Younger work may be queued after the oldest. If it is stuck too, it becomes the oldest in its turn.
+    """
+
+    def __init__(self) -> None:
+        self._oldest: Work | None = None
+        self._since = 0.0
+
+    def observe(self, now: float, oldest: Work | None, alarm: bool) -> None:
+        """``now`` is when the check began, and ``oldest`` was read after it. Raises :class:`Violation`."""
+        if alarm or oldest is None or oldest != self._oldest:
+            self._oldest, self._since = None if alarm else oldest, now
+        elif now - self._since > PATIENCE_S:
+            raise Violation(2, f"{oldest} has stood still for {now - self._since:.0f} s, and the check passes")

@@ -1,0 +1,213 @@
+"""The application under test. It uses only public names, and runs from a copy in the folder of each run.
+
+An order has three commands: a ``keyed`` charge, a ``naked`` mail, and a booking in the shop's own database. Follow-ups
+report the first two back. Every database handler adds a row to ``entries``, which has no unique key to hide a repeat.
+"""
+
+import json
+import os
+import signal
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+from sqlalchemy import Column, Double, Integer, MetaData, Table, Text, create_engine, event
+from sqlalchemy.orm import Session, sessionmaker
+from starlette.applications import Starlette
+from starlette.concurrency import run_in_threadpool
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from fencepost import EffectContext, Ending, Node, Outbox, Permanent, Retry, Retryable, add_tables, enqueue_cancel
+
+SETTINGS = json.loads(os.environ["SHOP"])
+BUG = Path("bug.json")
+
+metadata = MetaData()
+orders = Table(
+    "orders",
+    metadata,
+    Column("id", Integer, primary_key=True),
+    Column("ticket", Integer, unique=True),
+    Column("charge", Text),
+    Column("mail", Text),
+    sqlite_autoincrement=True,
+)
+entries = Table(
+    "entries",
+    metadata,
+    Column("id", Integer, primary_key=True),
+    Column("effect", Text),
+    Column("ticket", Integer),
+    Column("at", Double, default=lambda: datetime.now(UTC).timestamp()),
+)
+add_tables(metadata)
+engine = create_engine(os.environ["DATABASE_URL"], pool_size=10, pool_pre_ping=True)
+sessions = sessionmaker(engine)
+
+retry = Retry(max_attempts=SETTINGS["attempts"], backoff_max_s=2)
+outbox = Outbox()
+outbox.source("app", url_env="DATABASE_URL", **SETTINGS["source"])
+outbox.database("db", connect=sessions, retry=retry)
+outbox.handlers("payments", guarantee="keyed", retry=retry)
+outbox.handlers("mails", guarantee="naked", allow_duplicates=True, retry=retry)
+
+
+@dataclass
+class Order:
+    ticket: int
+    """The customer's number for the order. Unlike the row's id, it is not given out again after a restore."""
+    customer: str
+    declined: bool
+    due: float | None
+
+
+# -- bugs ---------------------------------------------------------------------------------------------
+
+
+def meet_bug(effect: str, ticket: int) -> Callable[..., None]:
+    """Misbehave as the release or the file of the bug says. Returns what to call once the effect is applied."""
+    what = "raises" if os.environ.get("BROKEN") == effect else ""
+    with suppress(FileNotFoundError):
+        what = json.loads(BUG.read_text()).get(f"{effect}-{ticket}", what)
+    if what == "raises":
+        raise KeyError("a bug")
+    if what == "kills":
+        signal.raise_signal(signal.SIGKILL)
+    while what == "hangs" and BUG.exists():
+        time.sleep(0.1)
+
+    def afterwards(*_: object) -> None:
+        if what == "kills afterwards":
+            BUG.unlink(missing_ok=True)
+            signal.raise_signal(signal.SIGKILL)
+
+    return afterwards
+
+
+# -- handlers -----------------------------------------------------------------------------------------
+
+
+def enter(session: Session, effect: str, ticket: int) -> None:
+    session.execute(entries.insert(), {"effect": effect, "ticket": ticket})
+    event.listen(session, "after_commit", meet_bug(effect, ticket))
+
+
+def ask_provider(method: str, effect: str, order: Order, key: str = "") -> int:
+    with closing(HTTPConnection("127.0.0.1", SETTINGS["provider"], timeout=30)) as connection:
+        connection.request(method, f"/{effect}", json.dumps({**vars(order), "key": key}))
+        return connection.getresponse().status
+
+
+def send(effect: str, order: Order, key: str = "") -> None:
+    afterwards = meet_bug(effect, order.ticket)
+    status = ask_provider("POST", effect, order, key)
+    if status == 402:
+        raise Permanent("the card was declined", final=True)
+    if status == 429:
+        raise Retryable("the provider is busy", after_s=1)
+    if status != 200:
+        raise OSError(f"the provider answered {status}")
+    afterwards()
+
+
+@outbox.effect(resource="db")
+def charged(context: EffectContext, ending: Ending[Order, bool], session: Session) -> None:
+    session.execute(orders.update().filter_by(ticket=ending.request.ticket).values(charge=str(ending.state)))
+    if ending.state == "succeeded":
+        enter(session, "charged", ending.request.ticket)
+
+
+@outbox.effect(resource="db")
+def mailed(context: EffectContext, ending: Ending[Order, bool], session: Session) -> None:
+    session.execute(orders.update().filter_by(ticket=ending.request.ticket).values(mail=str(ending.state)))
+
+
+@outbox.effect(resource="payments", on_end=charged, timeout_s=600, **SETTINGS["charge"])  # type: ignore[untyped-decorator]
+def charge(context: EffectContext, order: Order) -> bool:
+    send("charge", order, key=context.operation_id)
+    return True
+
+
+def was_mailed(context: EffectContext, order: Order) -> bool:
+    return ask_provider("GET", "mail", order) == 200
+
+
+@outbox.effect(
+    resource="mails", on_end=mailed, timeout_s=SETTINGS["timeout_s"], query=was_mailed if SETTINGS["query"] else None
+)
+def mail(context: EffectContext, order: Order) -> bool:
+    send("mail", order)
+    return True
+
+
+@outbox.effect(resource="db")
+def book(context: EffectContext, row: int, session: Session) -> None:
+    """Its id, lane and payload come from the row's id alone, so after a restore a new order repeats all three."""
+    enter(session, "book", session.execute(orders.select().filter_by(id=row)).one().ticket)
+
+
+@outbox.effect(resource="db")
+def renew(context: EffectContext, period: int, session: Session) -> None:
+    enter(session, "renew", period)
+    schedule(session, period + 1)
+
+
+# -- the web application: each request is one transaction ---------------------------------------------
+
+
+def schedule(session: Session, period: int) -> None:
+    due = datetime.now(UTC) + timedelta(seconds=SETTINGS["period_s"])
+    renew.enqueue(session, period, id=f"renew-{period}", not_before=due)
+
+
+def place(session: Session, order: dict[str, Any], abandoned: bool) -> None:
+    session.execute(orders.insert(), {"ticket": order["ticket"]})
+    submit(session, order, ["charge", "mail", "book"])
+    if abandoned:
+        session.rollback()
+
+
+def submit(session: Session, order: dict[str, Any], commands: list[str]) -> None:
+    new = Order(**order)
+    if "charge" in commands:
+        place = {"not_before": datetime.fromtimestamp(new.due, UTC)} if new.due else {"lane": new.customer}
+        charge.enqueue(session, new, id=f"charge-{new.ticket}", **place)
+    if "mail" in commands:
+        mail.enqueue(session, new, id=f"mail-{new.ticket}", lane=new.customer)
+    if "book" in commands:
+        row = session.execute(orders.select().filter_by(ticket=new.ticket)).one().id
+        book.enqueue(session, row, id=f"book-{row}", lane=f"ledger-{row % SETTINGS['ledgers']}")
+    if "cancel" in commands:
+        enqueue_cancel(session, f"charge-{new.ticket}")
+
+
+def route(view: Callable[..., None]) -> Route:
+    def transact(arguments: dict[str, Any]) -> None:
+        with sessions() as session:
+            view(session, **arguments)
+            session.commit()
+
+    async def endpoint(request: Request) -> Response:
+        await run_in_threadpool(transact, await request.json())
+        return Response()
+
+    return Route(f"/{view.__name__}", endpoint, methods=["POST"])
+
+
+@asynccontextmanager
+async def lifespan(app: Starlette) -> AsyncIterator[None]:
+    async with Node.single("n1", outbox=outbox, **SETTINGS["single"]):
+        yield
+
+
+app = Starlette(routes=[route(place), route(submit), route(schedule)], lifespan=lifespan if "single" in SETTINGS else None)
+
+if __name__ == "__main__":
+    metadata.create_all(engine)

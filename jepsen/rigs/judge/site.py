@@ -1,0 +1,124 @@
+"""One installation of the shop, with its customers, its operator and the judge."""
+
+from __future__ import annotations
+
+import random
+import textwrap
+import time
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .customers import Customers
+from .databases import Postgres, Sqlite
+from .forms import Cluster, Single
+from .judge import Judge
+from .operator import HANDLER_TIMEOUT_S, Operator
+from .processes import Processes, Product
+from .providers import Providers
+from .rules import LEDGERS, Evidence, Violation
+
+LOOK_EVERY_S = 2.0
+RECOVERY_S = 90.0
+"""How long an alarm may outlast its cause while no work ends. Health counts the errors of the last minute."""
+
+
+class Load(NamedTuple):
+    pause_s: float
+    """The time between two orders."""
+    period_s: float
+    """The period of the recurring job."""
+    customers: int
+
+
+LOADS = {"quiet": Load(10, 10, 2), "steady": Load(1, 3, 4), "busy": Load(0.25, 2, 4), "rush": Load(0.01, 2, 64)}
+DATABASES: dict[str, type[Sqlite | Postgres]] = {"sqlite": Sqlite, "postgres": Postgres}
+FORMS: dict[str, type[Single | Cluster]] = {"single": Single, "cluster": Cluster}
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    form: str
+    database: str
+    load: str
+    events: tuple[str, ...]
+    keep_rows: bool = True
+    query: bool = False
+    """Whether the ``naked`` effect can ask its provider."""
+    attempts: int = 10_000
+    orders: int = 0
+    """The size of the event ``total_loss``."""
+
+    def __str__(self) -> str:
+        return f"{self.seed} {self.form} {self.database} {self.load} {','.join(self.events)}"
+
+
+class Site:
+    """Runs from its creation until ``stack`` closes."""
+
+    def __init__(self, plan: Plan, product: Product, folder: Path, stack: ExitStack) -> None:
+        self.plan, self.folder, self.load = plan, folder, LOADS[plan.load]
+        self.random = random.Random(f"events {plan.seed}")
+        self.keeps_rows = plan.keep_rows and "keep_rows" not in product.lacks
+        self.note(repr(plan))
+        self.database = DATABASES[plan.database](folder, stack)
+        self.providers = stack.enter_context(Providers().serving())
+        self.processes = Processes(product, folder, self.note)
+        stack.callback(self.processes.close)
+        self.processes.environment["DATABASE_URL"] = self.database.url
+        in_lane = "on_end_in_lane" not in product.lacks
+        self.form = FORMS[plan.form](self.processes, stack, self._shop_settings(in_lane))
+        self.customers = Customers(self.form.web_ports, plan.seed, self.load.customers)
+        evidence = Evidence(self.customers.orders, {}, [], self.load.period_s, in_lane)
+        self.judge = Judge(evidence, self.form, self.database, self.providers, self.note)
+        self.operator = Operator(self.form, self.database, self.providers, self.judge, self.note)
+        self.form.start(*(name for name in self.processes.programs if name not in self.form.node_hosts))
+        self.form.start(*self.form.node_hosts)
+        self.form.fencepost("wait", "--for", "ready")
+        self.schedule_renewal()
+
+    def _shop_settings(self, in_lane: bool) -> dict[str, Any]:
+        return {
+            "provider": self.providers.server_port,
+            "source": {"keep_rows": 86_400} if self.keeps_rows else {},
+            "charge": {"on_end_in_lane": True} if in_lane else {},
+            "query": self.plan.query,
+            "attempts": self.plan.attempts,
+            "timeout_s": HANDLER_TIMEOUT_S,
+            "period_s": self.load.period_s,
+            "ledgers": LEDGERS,
+        }
+
+    def note(self, text: str) -> None:
+        with (self.folder / "judge.log").open("a") as log:
+            print(time.strftime("%T", time.gmtime()), textwrap.indent(text, "    ").strip(), file=log)
+
+    def schedule_renewal(self) -> None:
+        period = self.judge.read().next_renewal().ticket
+        self.processes.wait_until(lambda: self.customers.post("schedule", period=period), "the recurring job")
+
+    def await_alarm(self, at_least_s: float = 0) -> str:
+        """Wait until the check fails, and return what it says. Returns nothing if the work gets done without one."""
+        self.processes.supervise(at_least_s)
+        began = time.time()
+        while not (alarm := self.judge.alarm()) and self.judge.waiting(began):
+            self.processes.supervise(LOOK_EVERY_S)
+        return alarm
+
+    def recover(self, due_by: float | None = None, *, quiet: bool = True) -> None:
+        """Let the operator answer alarms, until the due work has ended and, with ``quiet``, the check passes."""
+        due_by = due_by or time.time()
+        counted_at: dict[int, float] = {}
+        while True:
+            alarm, waiting = self.judge.alarm(), self.judge.waiting(due_by)
+            if not waiting and not (alarm and quiet):
+                return
+            if time.monotonic() > counted_at.setdefault(len(waiting), time.monotonic()) + RECOVERY_S:
+                if waiting:
+                    raise Violation(2, f"{waiting[0]} does not end, although the operator followed the manual: {alarm}")
+                raise Violation(3, f"nothing has been wrong for {RECOVERY_S:g} s, but the check fails: {alarm}")
+            if alarm:
+                self.operator.attend(alarm)
+            self.processes.supervise(LOOK_EVERY_S)
