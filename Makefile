@@ -7,7 +7,8 @@
 #   make fix       format the code and regenerate docs/reference
 #   make prove     simulated clusters under faults: 1,000 seeds and every planted fault; build/prove.json
 #   make endure    the long tests, with real processes, servers and disks
-#   make outbox    100,000 commands and transactions, the examples and 20 releases, under faults; build/outbox.json
+#   make outbox    100,000 commands and transactions, and 20 releases, under faults; build/outbox.json
+#   make judge     a shop on real processes under faults, judged from outside; see ARGS=--help
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
@@ -27,7 +28,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox soak bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge soak bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -68,10 +69,12 @@ endure: $(VENV)/dev.stamp
 outbox: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
 	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/runtime/sources/test_faults.py
-	SHOP_ORDERS=20000 $(VENV)/bin/pytest -m endure -s tests/examples/test_shop_faults.py
 	CONTRACT_STEPS=40 $(VENV)/bin/pytest -m endure tests/runtime/application/database/test_contract.py
-	BILLING_SUBSCRIBERS=25000 $(VENV)/bin/pytest -m endure -s -o faulthandler_timeout=0 tests/examples/test_billing_faults.py
 	WORKER_RELEASES=20 $(VENV)/bin/pytest -m endure -s tests/runtime/application/worker/test_releases.py
+
+judge: $(VENV)/dev.stamp
+	$(PY) -m fencepost.jepsen.rigs.judge $(ARGS)
+	@$(TOOK)
 
 soak: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)

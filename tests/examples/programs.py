@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import importlib.util
 import os
 import re
 import subprocess
 import sys
-from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
@@ -53,31 +51,6 @@ def running(folder: Path) -> Iterator[Processes]:
         yield processes
     finally:
         processes.end()
-
-
-@contextlib.asynccontextmanager
-async def balancer(address, ports):
-    """Gives each connection to the next worker that accepts it."""
-    order = deque(ports)
-
-    async def copy(reader, writer):
-        with contextlib.closing(writer), contextlib.suppress(OSError):
-            while data := await reader.read(65536):
-                writer.write(data)
-
-    async def serve(reader, writer):
-        order.rotate()
-        with contextlib.closing(writer):
-            for port in list(order):
-                with contextlib.suppress(OSError):
-                    from_worker, to_worker = await asyncio.open_connection("127.0.0.1", port)
-                    await asyncio.gather(copy(reader, to_worker), copy(from_worker, writer))
-                    return
-
-    async with asyncio.TaskGroup() as connections:
-        listener = await asyncio.start_server(lambda *pair: connections.create_task(serve(*pair)), *address.split(":"))
-        with contextlib.closing(listener):
-            yield
 
 
 class Processes:

@@ -89,6 +89,8 @@ def _kind(module: str) -> str:
 
 
 def _complaint_inside(found: Import) -> str | None:
+    if found.importer == "jepsen.rigs.judge.shop":
+        return None if found.imported == "fencepost" else "the judge's application uses only public names"
     if not _within(found.imported, *FOLDERS):
         return "imports inside the package are relative, and never go through the public modules"
     if _within(found.importer, "resources") and _kind(found.imported) not in ("", _kind(found.importer)):

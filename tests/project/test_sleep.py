@@ -17,8 +17,6 @@ ALLOWED: dict[str, str] = {
     "tests/jepsen/sim/test_loop.py::other": "the same, by the other task of that test",
     "tests/end_to_end/test_incident.py::orders": "customers order at a steady pace; nobody waits by it",
     "tests/end_to_end/test_incident.py::phase_passes": "the time over which the provider counts requests",
-    "tests/examples/test_billing_faults.py::at": "customers and faults keep a timetable; nobody waits by it",
-    "tests/examples/test_shop_faults.py::operator": "an operator looks at a steady pace; nobody waits by it",
     "tests/resources/http/test_real_servers.py::test_connections_expire_before_gunicorns": "the idle time is the test",
     "tests/raft/node/gated_resource.py::_travel": "the fake resource's latency, on virtual time",
     "tests/servers/http_api_program.py::act": "polls for the file with which a test releases a held request",

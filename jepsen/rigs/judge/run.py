@@ -62,7 +62,9 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
             site.customers.limit = 0
         with site.customers.shopping(site.load.pause_s):
             incidents.burst(site)
+            withdrawn = site.customers.place(in_s=4)
             site.processes.supervise(2)
+            site.customers.cancel(withdrawn)
             site.judge.expect_no_alarm()
             for name in plan.events:
                 site.note(f"event: {name}")

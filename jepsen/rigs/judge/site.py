@@ -17,7 +17,7 @@ from .judge import Judge
 from .operator import HANDLER_TIMEOUT_S, Operator
 from .processes import Processes, Product
 from .providers import Providers
-from .rules import LEDGERS, Evidence, Violation
+from .rules import LEDGERS, PATIENCE_S, Evidence, Violation
 
 LOOK_EVERY_S = 2.0
 RECOVERY_S = 90.0
@@ -105,6 +105,12 @@ class Site:
         began = time.time()
         while not (alarm := self.judge.alarm()) and self.judge.waiting(began):
             self.processes.supervise(LOOK_EVERY_S)
+        if self.random.random() < 0.2 and alarm:
+            self.note("the operator is late")  # The alarm must last, and the trouble has time to spread.
+            arrives_at = time.monotonic() + PATIENCE_S + 4 * LOOK_EVERY_S
+            while time.monotonic() < arrives_at:
+                self.processes.supervise(2 * LOOK_EVERY_S)
+                alarm = self.judge.alarm() or alarm
         return alarm
 
     def recover(self, due_by: float | None = None, *, quiet: bool = True) -> None:
