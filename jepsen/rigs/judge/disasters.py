@@ -61,9 +61,9 @@ def _start_on_wrong_volumes(site: Site, *, older: bool) -> None:
         (folder / node).rename(folder / f"{node}.right")
         if older:
             (folder / f"{node}.older").rename(folder / node)
-    site.processes.start(*hosts)
+    form.start(*hosts, may_refuse=True)
     site.customers.place()
-    alarm = site.await_alarm(10)
+    alarm = site.await_alarm(8)
     if isinstance(form, Cluster) and len(nodes) == 1:
         form.replace(*nodes)
     elif alarm:

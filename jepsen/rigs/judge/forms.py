@@ -59,10 +59,14 @@ class Form:
     def fencepost(self, *arguments: str) -> str:
         return self.processes.run(*self.command_line(*arguments)).stdout
 
-    def start(self, *names: str) -> None:
-        """Start these servers, and wait until they listen."""
+    def start(self, *names: str, may_refuse: bool = False) -> None:
+        """Start these servers, and wait until they listen or, with ``may_refuse``, have ended."""
+
+        def is_settled(name: str) -> bool:
+            return reachable(self.port(name)) or (may_refuse and name in self.processes.restarted)
+
         self.processes.start(*names)
-        self.processes.wait_until(lambda: all(reachable(self.port(name)) for name in names), f"start of {names}")
+        self.processes.wait_until(lambda: all(map(is_settled, names)), f"start of {names}")
 
     def restart(self, *names: str) -> None:
         """Restart these servers one after another."""

@@ -6,9 +6,10 @@ import json
 import re
 import time
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
 
-from ....base.errors import FencepostError
+from ....api.commands import CommandSummary
+from ....base.errors import FencepostError, WrongState
 from ....transport.client.sync import SyncClient
 from .databases import Database
 from .forms import Form
@@ -35,7 +36,8 @@ class Operator:
         try:
             with SyncClient(self._form.endpoints(), timeout_s=10) as client:
                 for command in list(client.commands(state="in-doubt")):
-                    self._resolve(client, command)
+                    with suppress(WrongState):  # A query has settled it meanwhile.
+                        self._resolve(client, command)
                 if any(client.commands(state="dead")):
                     self._redrive(client)
         except FencepostError as error:  # There may be no leader yet, or a command has moved on.
@@ -44,7 +46,8 @@ class Operator:
             self._repair_rows()
             if remedy := re.search(r"fencepost (cluster accept \w+)", alarm):
                 self._decide(remedy[1])
-                self._form.fencepost(*remedy[1].split(), "--note", "restored")
+                done = self._form.processes.run(*self._form.command_line(*remedy[1].split()), check=False)
+                self._note(done.stdout + done.stderr)
 
     def _decide(self, what: str) -> None:
         self.decisions += 1
@@ -60,7 +63,7 @@ class Operator:
     def _is_cancelled(self, work: Work) -> bool:
         return work.effect == "charge" and self._judge.evidence.orders[work.ticket].cancel_requested
 
-    def _resolve(self, client: SyncClient, command: Any) -> None:
+    def _resolve(self, client: SyncClient, command: CommandSummary) -> None:
         work = self._work(client, command.id)
         since = self._in_doubt_since.setdefault((command.id, command.attempt), time.monotonic())
         if self._providers.has_applied(work):

@@ -61,6 +61,8 @@ class Processes:
         """The module and arguments of each server."""
         self.clock_offsets_s: dict[str, int] = {}
         """For the next start of a server: how wrong its clock is while the file ``wrong-clock`` exists."""
+        self.restarted: set[str] = set()
+        """The servers whose latest start was the supervisor's."""
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._started_at: dict[str, float] = {}
 
@@ -88,6 +90,7 @@ class Processes:
                     process_group=0,
                 )
             self._started_at[name] = time.monotonic()
+            self.restarted.discard(name)
 
     def signal(self, number: signal.Signals, *names: str) -> None:
         for name in names:
@@ -116,6 +119,7 @@ class Processes:
                 if process.poll() is not None and now > self._started_at[name] + RESTART_AFTER_S:
                     self._note(f"{name} has ended with {process.returncode}, and is restarted")
                     self.start(name)
+                    self.restarted.add(name)
             time.sleep(min(0.2, end - now))
 
     def wait_until(self, holds: Callable[[], object], what: str) -> None:

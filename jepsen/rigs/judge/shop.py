@@ -207,7 +207,9 @@ async def lifespan(app: Starlette) -> AsyncIterator[None]:
         yield
 
 
-app = Starlette(routes=[route(place), route(submit), route(schedule)], lifespan=lifespan if "single" in SETTINGS else None)
+app = Starlette(
+    routes=[route(place), route(submit), route(schedule)], lifespan=lifespan if "single" in SETTINGS else None
+)
 
 if __name__ == "__main__":
     metadata.create_all(engine)
