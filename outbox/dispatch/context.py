@@ -87,7 +87,7 @@ class EffectsContext:
     """By resource: why another node should lead. The leader drains, and steps down if a reason is still here."""
     running_apart: Batch | None = None
     """The one call of this term that runs apart (see ``choosing.interruptions``), while it runs."""
-    unanswered: dict[int, int] = field(default_factory=dict)
+    unanswered: dict[int, float] = field(default_factory=dict)
     """The number of each command's latest attempt in this term that got no answer, by the command's index.
 
     Such a call may still arrive, and the fence would accept it. So a missing record alone proves nothing.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -64,12 +65,14 @@ class Batch:
     no_response: bool = False
     """Whether the resource did not answer. It is set only for resources that recognise a repeated attempt."""
 
-    def unanswered(self) -> dict[int, int]:
-        """The numbers of the attempts that may have been applied, and may even still arrive, by command index."""
-        rows = zip(self.commands, self.attempts, self.outcomes, strict=True)
+    def unanswered(self) -> dict[int, float]:
+        """The numbers of the attempts that may have been applied, and may even still arrive, by command index.
+
+        If the resource itself reports doubt, the number is infinite, because stopping late calls would not end that.
+        """
         return {
-            each.index: attempt.number
-            for each, attempt, outcome in rows
+            command.index: math.inf if outcome.status == AttemptStatus.DOUBT else attempt.number
+            for command, attempt, outcome in zip(self.commands, self.attempts, self.outcomes, strict=True)
             if self.no_response or outcome.status in _UNANSWERED
         }
 

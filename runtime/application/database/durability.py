@@ -7,8 +7,8 @@ it would release all of this process's locks on it.
 
 from __future__ import annotations
 
+import errno
 import os
-from contextlib import suppress
 from pathlib import Path
 
 from ....base.fsync import fsync
@@ -38,9 +38,14 @@ def left_unsynced() -> Steps[str]:
 
 
 def sync(path: str) -> None:
-    with suppress(FileNotFoundError):  # SQLite deletes its log only after it has synced the database.
+    try:
         descriptor = os.open(path, os.O_RDONLY)
         try:
             fsync(descriptor)
         finally:
             os.close(descriptor)
+    except OSError as error:
+        # SQLite deletes its log only after it has synced the database. It also accepts that a directory may not be
+        # readable, and that some file systems cannot sync one.
+        if error.errno not in (errno.ENOENT, errno.EACCES, errno.EINVAL):
+            raise

@@ -127,7 +127,7 @@ class DatabaseLedger:
         """
         try:
             if rolled_back:
-                await self.call(LedgerSteps.begin, leader, attempt)
+                await self.call(LedgerSteps.leave_unfinished, leader, attempt)
             if (raised or committing) and (known := await self.call(LedgerSteps.look_up, leader, attempt)):
                 return (
                     doubt(f"{ENDED.error}: {ordinary.error}") if known.result == UNFINISHED else replay(attempt, known)
@@ -153,7 +153,7 @@ class DatabaseLedger:
     async def leave_unfinished(self, leader: Leader, attempt: Attempt) -> None:
         """Try to record that the command may be partly applied, so that its handler is not called again."""
         with suppress(Exception):  # The attempt has ended, and nobody waits for this.
-            await self._transact(LedgerSteps.begin, leader, attempt)
+            await self._transact(LedgerSteps.leave_unfinished, leader, attempt)
 
     async def _transact(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         if not self._installed:

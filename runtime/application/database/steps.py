@@ -154,6 +154,12 @@ class LedgerSteps:
         if not known or (known == _BAR and not (yield from self._is_barred(leader, attempt))):
             yield from self._write(leader, attempt._replace(digest=_BAR.digest), replace=bool(known))
 
+    def leave_unfinished(self, leader: Leader, attempt: Attempt) -> Steps[None]:
+        """Record that the command may be partly applied, even if this attempt has been barred in the meantime."""
+        yield from self._take_turn(leader, attempt)
+        if (known := (yield from self._record(attempt))) in (None, _BAR):
+            yield from self._write(leader, attempt, replace=bool(known))
+
     # -- an attempt ------------------------------------------------------------------------------------
 
     def begin(self, leader: Leader, attempt: Attempt) -> Steps[AttemptOutcome | None]:

@@ -91,6 +91,12 @@ class Transaction:
             self.rolled_back = await self.run(LedgerSteps.has_ended, attempt)
             await self.run(LedgerSteps.finish_sqlite, leader, attempt, result)
             return
+        # The script bypasses the framework, which may have given the transaction up or returned the connection to its
+        # pool. It would then roll back without an error. These calls raise in that case.
+        if is_django(self.connection):
+            self.connection.validate_no_broken_transaction()
+        elif self._driver is not self.connection:
+            await self._execute(_describe)
         try:
             holds_fence = await self._send(scripts.after_handler(self._resource, leader, attempt, result))
         except Exception as error:  # It is raised again.

@@ -1,5 +1,6 @@
 """The connections, pools, sessions and roles that applications already have."""
 
+import errno
 import os
 import sqlite3
 from contextlib import closing, contextmanager
@@ -206,10 +207,14 @@ async def test_a_commit_is_synced_or_the_status_says_that_it_is_not(bank, monkey
     assert ("synchronous=OFF" in resource.status_warning) == (level == "OFF")
 
 
-async def test_a_commit_that_cannot_be_synced_is_no_success(bank, monkeypatch):
+@pytest.mark.parametrize(("code", "status"), [(errno.EIO, AttemptStatus.UNKNOWN), (errno.EINVAL, SUCCEEDED)])
+async def test_a_failed_sync_is_no_success_unless_the_file_system_has_none(bank, monkeypatch, code, status):
+    def fsync(_):
+        raise OSError(code, os.strerror(code))
+
     resource = await bank.resource()
-    monkeypatch.setattr(durability, "fsync", lambda _: os.fsync(999_999))
-    assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.UNKNOWN
+    monkeypatch.setattr(durability, "fsync", fsync)
+    assert (await outcome_of(resource, attempt("a"))).status is status
 
 
 # -- roles ---------------------------------------------------------------------------------------------

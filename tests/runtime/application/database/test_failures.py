@@ -476,3 +476,45 @@ async def test_connections_that_django_keeps_are_closed_when_their_threads_end(b
     assert all(each.connection for each in used)
     await resource.close()
     await eventually_async(lambda: not any(each.connection for each in used))
+
+
+@using("postgres:asyncpg")
+async def test_a_bar_does_not_hide_what_a_handler_wrote_after_its_own_rollback(bank):
+    def script(context, payload, connection):
+        yield execute(connection, "ROLLBACK")
+        yield resource._rule_out(OLD, "n1", attempt("a"))
+        yield from pay(context, payload, connection)
+
+    resource = await bank.resource(script)
+    assert [(await outcome_of(resource, attempt("a", number=each))).status for each in (1, 2)] == [
+        AttemptStatus.DOUBT
+    ] * 2
+    assert bank.payments() == ["a"]
+
+
+@using("sqlite:django", "postgres:django")
+@pytest.mark.parametrize("how", ["set_rollback", "close"])
+async def test_a_transaction_that_django_will_silently_roll_back_is_no_success(bank, how):
+    def script(context, payload, connection):
+        yield from pay(context, payload, connection)
+        yield connection.close() if how == "close" else connection.set_rollback(True)
+
+    assert (await outcome_of(await bank.resource(script), attempt("a"))).status is AttemptStatus.RETRY
+
+
+@using("postgres:session")
+@pytest.mark.parametrize("how", ["a failed flush", "close"])
+async def test_the_ledger_stays_off_a_connection_that_the_session_has_given_up(bank, how):
+    from sqlalchemy import Column, Text
+    from sqlalchemy.orm import declarative_base
+
+    class Missing(declarative_base()):
+        __tablename__ = "nowhere"
+        name = Column(Text, primary_key=True)
+
+    def script(context, payload, session):
+        yield session.connection().close() if how == "close" else session.add(Missing(name="a"))
+        with suppress(Exception):
+            session.flush()
+
+    assert (await outcome_of(await bank.resource(script), attempt("a"))).status is AttemptStatus.RETRY
