@@ -130,6 +130,9 @@ class Answered(NamedTuple):
 QUERY_FAILED = Answered(Found.UNKNOWN)
 """The answer for a query that has failed. The leader recognises this very object, and asks again later."""
 
+WORKER_LOST = "no answer from a worker"
+"""Part of the error of an attempt whose worker may have died. Later leaders find it in the history."""
+
 
 QueryResult = Answered
 QueryStatus = Found

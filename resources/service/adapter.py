@@ -18,8 +18,7 @@ from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
-from ...outbox.dispatch.choosing.interruptions import WORKER_LOST
-from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
+from ...outbox.resource import WORKER_LOST, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
 from ...outbox.state.codec import OMITTED_RESULT
 from ..common.adapter import fence_of
 from ..common.errors import unavailable

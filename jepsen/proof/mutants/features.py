@@ -10,6 +10,7 @@ from ....outbox.dispatch.deadlines import Deadlines
 from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.dispatch.health import HealthTracker
 from ....outbox.dispatch.resource_session import ResourceSession
+from ....outbox.dispatch.restored_lanes import RestoredLanes
 from ....outbox.service.admission import Admission
 from ....outbox.state import operator_requests
 from ....runtime.sources.relay import Relay
@@ -62,6 +63,9 @@ MUTANTS = (
     ),
     _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"),
     _mutant("a cancelled command expires", Deadlines.pump, "not_before_ns > cleared_ns", "index < 0"),
+    _mutant(
+        "a restored lane runs a command that it has passed", RestoredLanes._heard, "moved_on = True", "moved_on = 0"
+    ),
     _mutant("retries starve behind new commands", Breakers._pause, "if after_retry:", "if True:"),
     _mutant("interrupted commands stay together", interruptions.runs_apart, "command.lost_attempts + ", ""),
     _mutant(

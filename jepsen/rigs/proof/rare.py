@@ -178,6 +178,7 @@ RARE = {
     "cancellations wait behind other rows": _features("clients.rows", 4),
     "a cancellation is deleted without its command's row": _features("clients.rows", 4),
     "a cancelled command expires": _features("clients.rows", 4),
+    "a restored lane runs a command that it has passed": _features("cluster.restore", 1, queryable=1, level=5),
     "retries starve behind new commands": _features("resource.partly-broken", 1),
     "interrupted commands stay together": _features("process.kill-again", resources="keyed", think_ms=100),
     "an ended command drops its cancel request": _NEWEST_ENDINGS,

@@ -10,12 +10,11 @@ Other commands do not wait for these calls. If they are interrupted twice as wel
 
 from __future__ import annotations
 
+from ...resource import WORKER_LOST
 from ...state.record import CommandRecord
 
 APART_FROM = 2
 """One interruption is no evidence, because every failover causes one."""
-WORKER_LOST = "no answer from a worker"
-"""Part of the error of an attempt whose worker may have died. Later leaders find it in the history."""
 
 
 def runs_apart(command: CommandRecord) -> bool:
