@@ -16,8 +16,9 @@ WINDOW = 150
 """How many orders a rush may be ahead of their charges."""
 
 
-def _move_on_from(site: Site, copy: Callable[[], None]) -> None:
-    """Take a copy, and then do each kind of work that the copy does not know."""
+def _move_on_from(site: Site, copy: Callable[[], None]) -> set[int]:
+    """Take a copy, and then do each kind of work that it lacks. Returns the orders whose charges ended before it."""
+    ended = _ended_charges(site)
     withdrawn = site.customers.place(in_s=12)
     site.customers.place(in_s=3)
     site.processes.supervise(0.5)
@@ -27,30 +28,30 @@ def _move_on_from(site: Site, copy: Callable[[], None]) -> None:
     site.customers.place(in_s=12)
     burst(site)
     site.processes.supervise(4)
+    return ended
 
 
 # -- wrong volumes ------------------------------------------------------------------------------------
 
 
 def empty_disk(site: Site) -> None:
-    _move_on_from(site, lambda: None)
-    _start_on_wrong_volumes(site, older=False)
+    _start_on_wrong_volumes(site, _move_on_from(site, partial(_back_up, site)), older=False)
 
 
 def older_copy(site: Site) -> None:
     def copy() -> None:
+        _back_up(site)
         site.processes.signal(signal.SIGSTOP, *site.form.node_hosts)
         site.processes.supervise(0.2)
         for node in site.form.nodes:
             shutil.copytree(site.folder / node, site.folder / f"{node}.older")
         site.processes.signal(signal.SIGCONT, *site.form.node_hosts)
 
-    _move_on_from(site, copy)
-    _start_on_wrong_volumes(site, older=True)
+    _start_on_wrong_volumes(site, _move_on_from(site, copy), older=True)
 
 
-def _start_on_wrong_volumes(site: Site, *, older: bool) -> None:
-    """One node of three is replaced. If it hits all nodes, an alarm makes the operator mount the right volumes."""
+def _start_on_wrong_volumes(site: Site, ended_before_copy: set[int], *, older: bool) -> None:
+    """One node of three is replaced. For all nodes, see "When the log and a database disagree" in docs/backup.md."""
     form, folder = site.form, site.folder
     nodes, hosts = form.nodes, form.node_hosts
     if isinstance(form, Cluster) and site.random.random() < 0.4:
@@ -66,6 +67,9 @@ def _start_on_wrong_volumes(site: Site, *, older: bool) -> None:
     alarm = site.await_alarm(8)
     if isinstance(form, Cluster) and len(nodes) == 1:
         form.replace(*nodes)
+    elif alarm and site.random.random() < 0.5:
+        site.note("the right volumes are gone")
+        _begin_incarnation(site, ended_before_copy, recover=older and len(nodes) == 1)
     elif alarm:
         site.note("operator: mount the right volumes")
         site.processes.stop(*hosts)
@@ -81,10 +85,9 @@ def _start_on_wrong_volumes(site: Site, *, older: bool) -> None:
 
 
 def restore_nodes(site: Site) -> None:
-    ended = _ended_charges(site)
-    _move_on_from(site, partial(_back_up, site))
+    ended = _move_on_from(site, partial(_back_up, site))
     burst(site)
-    _destroy_and_restore(site, ended)
+    _begin_incarnation(site, ended)
 
 
 def total_loss(site: Site) -> None:
@@ -93,7 +96,7 @@ def total_loss(site: Site) -> None:
     ended = _ended_charges(site)
     _back_up(site)
     _sell(site, site.plan.orders * 2 // 3)
-    _destroy_and_restore(site, ended)
+    _begin_incarnation(site, ended)
     site.recover()
     _sell(site, site.plan.orders)
 
@@ -116,15 +119,18 @@ def _back_up(site: Site) -> None:
     site.form.fencepost("snapshot", "save", "backup")
 
 
-def _destroy_and_restore(site: Site, ended_before_backup: set[int]) -> None:
-    """docs/backup.md, "Restore"."""
-    site.note(f"all disks are destroyed after {len(site.customers.orders)} orders")
+def _begin_incarnation(site: Site, ended_before_backup: set[int], *, recover: bool = False) -> None:
+    """Destroy the data directories and restore the backup, or else recover a single node's, as docs/backup.md says."""
+    site.note(f"{'recovery' if recover else 'restore'} after {len(site.customers.orders)} orders")
     site.processes.stop(*site.form.node_hosts, kill=True)
     tickets = set(site.customers.orders) - ended_before_backup
     site.judge.exempt(Exemption.ENDED_AGAIN, (Work("charged", ticket) for ticket in tickets))
     for node in site.form.nodes:
-        shutil.rmtree(site.folder / node)
-        site.form.fencepost("snapshot", "restore", "backup", node, "--node", node)
+        if recover:
+            site.form.fencepost("cluster", "recover", "--unsafe", "--data-dir", node, "--yes")
+        else:
+            shutil.rmtree(site.folder / node)
+            site.form.fencepost("snapshot", "restore", "backup", node, "--node", node)
     if site.keeps_rows:
         site.form.start(*site.form.node_hosts)
     else:
@@ -160,7 +166,7 @@ def _start_and_resubmit(site: Site, tickets: set[int]) -> None:
 
 
 def restore_database(site: Site) -> None:
-    """docs/backup.md, "Restore a resource". The next orders get the row ids of those that were lost."""
+    """docs/backup.md, "Restore the application's database". The next orders get the row ids of the lost ones."""
     _move_on_from(site, site.database.back_up)
     with site.customers.turn:
         # The shop's bookings name their orders by row id, so none may be pending when those ids are used again.

@@ -32,7 +32,7 @@ class Load(NamedTuple):
     customers: int
 
 
-LOADS = {"quiet": Load(10, 10, 2), "steady": Load(1, 3, 4), "busy": Load(0.25, 2, 4), "rush": Load(0.01, 2, 64)}
+LOADS = {"quiet": Load(10, 10, 2), "steady": Load(1, 3, 4), "busy": Load(0.3, 2, 4), "rush": Load(0.01, 2, 64)}
 DATABASES: dict[str, type[Sqlite | Postgres]] = {"sqlite": Sqlite, "postgres": Postgres}
 FORMS: dict[str, type[Single | Cluster]] = {"single": Single, "cluster": Cluster}
 
