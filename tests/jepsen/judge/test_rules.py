@@ -1,5 +1,7 @@
 """Each rule of the judge finds its fault in made-up evidence, and each exemption excuses only its own."""
 
+import re
+
 import pytest
 
 from fencepost.jepsen.rigs.judge.rules import (
@@ -101,5 +103,7 @@ def test_silence_counts_from_the_last_alarm_or_progress():
 
 
 @pytest.mark.parametrize("exemption", Exemption)
-def test_exemption_is_documented(exemption):
-    assert f"| {exemption.value.capitalize()} |" in (ROOT / "jepsen/README.md").read_text()
+def test_exemption_quotes_the_manual(exemption):
+    row = rf"\| {exemption.value.capitalize()} \|.*\[(.+)\]\(\.\./([^#]+)"
+    sentence, page = re.search(row, (ROOT / "jepsen/README.md").read_text()).groups()
+    assert sentence in " ".join((ROOT / page).read_text().split())
