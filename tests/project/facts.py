@@ -69,6 +69,7 @@ KINDS: dict[str, tuple[str, str]] = {
     ),
     "ScopeList": ("`scope list`", "`items`, each like Scope"),
     "ScopeResignation": ("`scope resign`", "scope, holder, token, dry_run"),
+    "ClusterAccept": ("`cluster accept`", "accepted, forgotten"),
     "ClusterUpgrade": ("`cluster upgrade`", "previous_level, feature_level, dry_run"),
     "Token": ("`token create`", "name, roles, token"),
     "TokenList": ("`token list`", "`tokens` (name, roles, created_ns, created_by), `revoked_certificates`"),

@@ -189,7 +189,8 @@ class Exchange:
         self._stored, self._refresh_at, self.missing_migration = (-1, -1), 0, ""
         if memory.stamp is None:
             self.missing_migration = (
-                f"run the migration of Django or Alembic, or:  fencepost source init {self._name} --config FILE"
+                "run the migration of Django or Alembic, start with create_tables=True, or run  "
+                f"fencepost source init {self._name} --config FILE"
             )
         elif not self._stamps:
             self.missing_migration = "raise the feature level:  fencepost cluster upgrade"
