@@ -11,7 +11,7 @@ from .codec import Resolve, digest_fields
 from .command_state import CommandState
 from .follow_ups import follow_ups_of, payload_for
 from .record import TERMINAL, CommandRecord
-from .revival import AMENDMENT_LEVEL, amending, may_be_revived
+from .revival import AMENDMENT_LEVEL, amend, may_be_revived
 from .state import OutboxState
 from .uncertainty import may_have_been_applied
 
@@ -34,10 +34,9 @@ def correct_result(state: OutboxState, entry: Entry, command: CommandRecord, res
     follow_up = failing_follow_up(state, command)
     if follow_up is None or may_have_been_applied(state, follow_up, entry.term):
         return
-    with amending(state, entry, command):
-        command.result = resolve.result
-        first_note = command.rows[-1].note.partition("; corrected: ")[0]
-        command.rows[-1] = command.rows[-1]._replace(note=f"{first_note}; corrected: {resolve.note}")
-    with amending(state, entry, follow_up):
-        follow_up.payload = payload_for(state, command)
-        follow_up.stored_digest = digest_fields(follow_up.resource, follow_up.effect, follow_up.lane, follow_up.payload)
+    *earlier, last = command.rows
+    note = f"{last.note.partition('; corrected: ')[0]}; corrected: {resolve.note}"
+    amend(state, entry, command, result=resolve.result, rows=[*earlier, last._replace(note=note)])
+    payload = payload_for(state, command)
+    digest = digest_fields(follow_up.resource, follow_up.effect, follow_up.lane, payload)
+    amend(state, entry, follow_up, payload=payload, stored_digest=digest)

@@ -13,7 +13,7 @@ from .command_state import CommandState
 from .corrections import correct_result
 from .follow_ups import overtaken_by
 from .record import TERMINAL, CommandRecord
-from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amending, may_be_revived, revive
+from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amend, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
 from .uncertainty import may_have_been_applied
@@ -29,8 +29,7 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     if command is None or not is_current(state, entry, command.resource, cancel.token):
         return []
     if command.state in TERMINAL and would_keep_cancel(state, command):
-        with amending(state, entry, command):
-            command.cancel_ns = entry.time_ns
+        amend(state, entry, command, cancel_ns=entry.time_ns)
         return []
     if command.state is _IN_DOUBT and not (cancel.also_in_doubt or would_keep_cancel(state, command)):
         return []

@@ -6,9 +6,6 @@ with its index and history, and lookups skip the archived copy until the retenti
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
 from .command_state import CommandState
@@ -54,9 +51,8 @@ def revive(state: OutboxState, command: CommandRecord) -> None:
     state.by_index.insert(command)
 
 
-@contextmanager
-def amending(state: OutboxState, entry: Entry, command: CommandRecord) -> Iterator[None]:
-    """Lets the block change any field of an expanded command but its state.
+def amend(state: OutboxState, entry: Entry, command: CommandRecord, **fields: object) -> None:
+    """Set any fields of an expanded command but its state.
 
     No row is added to the history, where it would look like another ending.
     """
@@ -69,6 +65,7 @@ def amending(state: OutboxState, entry: Entry, command: CommandRecord) -> Iterat
     backlog, is_pending = state.backlogs[command.resource], command.state not in TERMINAL
     backlog.count(command, -is_pending)
     before = command_hash_sum(command)
-    yield
+    for name, value in fields.items():
+        setattr(command, name, value)
     backlog.count(command, is_pending)
     state.hash_sum = sum_of(state.hash_sum - before + command_hash_sum(command))

@@ -40,6 +40,7 @@ RELEASES = {
     "0.1.0": Release("b2a21c8", 1, "cli.local_cluster", "STORAGE_FORMAT_UNKNOWN"),
     "0.2.0": Release("47e5f8b", 2, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
     "0.3.0": Release("cb89fef9", 3, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
+    "0.4.0": Release("b3c0a29b", 4, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
 }
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 CLIENT = """

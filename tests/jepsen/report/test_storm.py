@@ -53,7 +53,7 @@ def hurried(seen: Storm) -> list[int]:
 @pytest.fixture
 def without_breakers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable the circuit breakers, because they would hide a fault in the other limits on retries."""
-    monkeypatch.setattr(Breakers, "take", lambda self, queue, limit, *_: queue.take(limit))
+    monkeypatch.setattr(Breakers, "take", lambda self, queue, limit, *_, **__: queue.take(limit))
 
 
 def check(seen: Storm) -> None:
