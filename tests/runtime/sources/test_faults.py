@@ -141,10 +141,10 @@ import os, pathlib, signal
 from fencepost.runtime.sources.relay import Relay
 marker, step = pathlib.Path({marker!r}), Relay.step
 
-async def freeze(*arguments):
+async def freeze(*arguments, **options):
     marker.write_text(str(os.getpid()))
     signal.raise_signal(signal.SIGSTOP)
-    return await settle(*arguments)
+    return await settle(*arguments, **options)
 
 async def freezing_step(relay):
     global settle
