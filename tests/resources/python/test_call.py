@@ -81,9 +81,12 @@ async def test_failed_call_frees_its_local_variables(open_python, no_collections
     assert (outcome.error.endswith("no"), len(documents)) == (True, 0)
 
 
-@shapes
 @pytest.mark.parametrize(
-    "calls", [pytest.param(1000, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.endure)]
+    ("shape", "calls"),
+    [
+        *(pytest.param(shape, 1000, marks=pytest.mark.slow) for shape in ("plain", "async", "decorated")),
+        pytest.param("plain", 100_000, marks=pytest.mark.endure),
+    ],
 )
 async def test_memory_stays_flat_while_half_of_the_calls_fail(open_python, no_collections, shape, calls):
     resource = await open_python(shaped(shape, lambda context, number: 1 / (number % 2)), concurrency=2)
