@@ -15,19 +15,14 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.outbox.handlers import EffectContext, Permanent, Retryable
-from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from fencepost.outbox.resource import AttemptStatus, Fence, Guarantee
 from fencepost.outbox.state.codec import OMITTED_RESULT
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 
 from ..subjects import attempt_of, token
+from .support import run
 
 Open = Callable[..., Any]
-
-
-async def run(resource: PythonResource, payload: Any = None, term: int = 1, name: str = "op-1") -> AttemptOutcome:
-    attempt = attempt_of(payload, name, 7, lane="k", number=3, effect="send")
-    (outcome,) = await resource.execute(token(term), f"n{term}", [attempt])
-    return outcome
 
 
 class _Callable:

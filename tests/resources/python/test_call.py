@@ -24,7 +24,7 @@ from fencepost.resources.python.handler import HandlerRecord
 
 from ...waiting import eventually_async
 from ..subjects import token
-from .test_adapter import run
+from .support import run
 
 shapes = pytest.mark.parametrize("shape", ["plain", "async", "decorated"])
 
