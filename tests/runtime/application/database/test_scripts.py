@@ -1,5 +1,7 @@
 """The two scripts of an attempt on PostgreSQL."""
 
+import asyncio
+import sys
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -8,6 +10,7 @@ from fencepost import DuplicateGeneration, Permanent, ResourceUnavailable, Stale
 from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.postgres.connection import PostgresBounds
 from fencepost.runtime.application.database.attempt import CONFLICTS_MAX
+from fencepost.runtime.application.database.scripts import sqlstate
 
 from ....servers.relay import relay_to
 from .support import DRIVERS, attempt, execute, outcome_of, pay, using
@@ -160,3 +163,26 @@ async def test_a_transaction_keeps_the_applications_settings_but_is_bounded_and_
         ("idle_in_transaction_session_timeout", f"{PostgresBounds().idle_ns / 1e6:.0f}"),
         ("lock_timeout", f"{PostgresBounds().lock_ns / 1e6:.0f}"),
     }
+
+
+@using("postgres:psycopg")
+async def test_a_script_that_waits_lets_other_greenlets_run(bank):
+    program = f"""if True:
+        from gevent import monkey, spawn
+        monkey.patch_all()
+        import psycopg
+        from fencepost.resources.python.call import run_blocking
+        from fencepost.runtime.application.database.sending import send
+
+        holder, waiter = (psycopg.connect({bank.url!r}) for _ in range(2))
+        holder.execute("SELECT pg_advisory_xact_lock(1)")
+        spawn(holder.commit)
+        assert run_blocking(send(waiter, "SET lock_timeout = '20s'; SELECT pg_advisory_xact_lock(1)"))
+    """
+    assert await (await asyncio.create_subprocess_exec(sys.executable, "-c", program)).wait() == 0
+
+
+def test_the_sqlstate_is_found_in_the_form_of_pg8000_and_a_circle_of_causes_ends():
+    wrapper, circle = RuntimeError(), KeyError({})
+    wrapper.__cause__, circle.__cause__ = Exception({"S": "ERROR", "C": "40001"}), circle
+    assert (sqlstate(wrapper), sqlstate(circle)) == ("40001", "")
