@@ -19,8 +19,8 @@ from pathlib import Path
 from ...cluster.local import end_with_parent
 from .processes import Product, Stuck
 from .rules import Violation
-from .run import EVENTS, draw, run, total_loss
-from .site import DATABASES, FORMS, LOADS, Plan
+from .run import DRAWN_LOADS, EVENTS, draw, run, total_loss
+from .site import DATABASES, FORMS, Plan
 
 
 def seed_range(text: str) -> range:
@@ -44,7 +44,7 @@ def _parser() -> argparse.ArgumentParser:
     fixed = parser.add_argument_group("instead of what the seed chooses")
     fixed.add_argument("--form", choices=FORMS)
     fixed.add_argument("--database", choices=DATABASES)
-    fixed.add_argument("--load", choices=LOADS)
+    fixed.add_argument("--load", choices=DRAWN_LOADS)
     fixed.add_argument("--events", nargs="*", choices=EVENTS, metavar="EVENT")
     return parser
 

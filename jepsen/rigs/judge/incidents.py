@@ -142,8 +142,8 @@ def wrong_clock(site: Site) -> None:
     if isinstance(site.form, Cluster):
         names = [site.random.choice([*site.form.nodes, site.form.handler_hosts[0]])]
     site.note(f"the clock of {', '.join(names)} is off by {offset_s} s")
-    early = set(site.judge.read().unfinished())
-    first = len(site.judge.evidence.rows)
+    with site.customers.turn:
+        early, first = set(site.judge.read().unfinished()), len(site.customers.orders)
     (site.folder / "wrong-clock").touch()
     site.processes.clock_offsets_s = dict.fromkeys(names, offset_s)
     site.form.restart(*names)

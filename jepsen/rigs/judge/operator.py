@@ -67,8 +67,8 @@ class Operator:
         work = self._work(client, command.id)
         since = self._in_doubt_since.setdefault((command.id, command.attempt), time.monotonic())
         if self._providers.has_applied(work):
-            self._decide(f"resolve {work} as done")
             client.resolve(command.id, "done", result="true", note=NOTE)
+            self._decide(f"resolve {work} as done")
         elif time.monotonic() > since + HANDLER_TIMEOUT_S:  # Until then, a request may still arrive.
             self._decide(f"resolve {work} as failed")
             was_cancelled = client.get(command.id).cancel_asked_ns

@@ -14,6 +14,7 @@ from . import disasters, incidents
 from .processes import Product
 from .site import DATABASES, FORMS, Plan, Site
 
+DRAWN_LOADS = ("quiet", "steady", "busy")
 _ANYWHERE: list[Callable[[Site], None]] = [
     incidents.release,
     incidents.bad_release,
@@ -41,7 +42,7 @@ def draw(seed: int, **fixed: Any) -> Plan:
     database = "postgres" if "database_crash" in wanted else fixed.get("database", list(DATABASES)[seed // 2 % 2])
     possible = _ANYWHERE + [event for needed, event in _ONLY_WITH.items() if needed in (form, database)]
     drawn = {
-        "load": chance.choice(["quiet", "steady", "busy"]),
+        "load": chance.choice(DRAWN_LOADS),
         "keep_rows": chance.random() < 0.7,
         "query": chance.random() < 0.5,
         "attempts": chance.choice([3, 10_000]),

@@ -17,7 +17,7 @@ from .judge import Judge
 from .operator import HANDLER_TIMEOUT_S, Operator
 from .processes import Processes, Product
 from .providers import Providers
-from .rules import LEDGERS, PATIENCE_S, Evidence, Violation
+from .rules import LEDGERS, PATIENCE_S, Evidence, Violation, Work
 
 LOOK_EVERY_S = 2.0
 RECOVERY_S = 90.0
@@ -116,12 +116,12 @@ class Site:
     def recover(self, due_by: float | None = None, *, quiet: bool = True) -> None:
         """Let the operator answer alarms, until the due work has ended and, with ``quiet``, the check passes."""
         due_by = due_by or time.time()
-        counted_at: dict[int, float] = {}
+        first_seen: dict[frozenset[Work], float] = {}
         while True:
             alarm, waiting = self.judge.alarm(), self.judge.waiting(due_by)
             if not waiting and not (alarm and quiet):
                 return
-            if time.monotonic() > counted_at.setdefault(len(waiting), time.monotonic()) + RECOVERY_S:
+            if time.monotonic() > first_seen.setdefault(frozenset(waiting), time.monotonic()) + RECOVERY_S:
                 if waiting:
                     raise Violation(2, f"{waiting[0]} does not end, although the operator followed the manual: {alarm}")
                 raise Violation(3, f"nothing has been wrong for {RECOVERY_S:g} s, but the check fails: {alarm}")

@@ -71,3 +71,8 @@ def test_planted_fault_is_caught(plan, prelude, verdict, tmp_path):
 @pytest.mark.parametrize("plan", list(dict.fromkeys(plan for plan, *_ in FAULTS.values())), ids=str)
 def test_same_plan_passes_without_the_fault(plan, tmp_path):
     run(plan, Product(sys.executable), tmp_path)
+
+
+def test_shop_uses_every_option_of_this_release():
+    """The shop does without an option that it cannot find, so a renamed one would silently go untested."""
+    assert Product(sys.executable).lacks == []
