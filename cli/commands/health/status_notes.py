@@ -203,7 +203,7 @@ def history_warnings(nodes: Sequence[Status]) -> Iterator[str]:
     for each in nodes:
         if each.history.origin:
             origins.setdefault(each.history.origin, []).append(each.node_id)
-    if len(origins) > 1:
+    if len(origins) > 1 and not all(origin in " ".join(found) for origin in origins):
         sides = (f"{', '.join(names)} from the {origin}" for origin, names in origins.items())
         found.append(f"the nodes' data has different origins: {'; '.join(sides)}")
     yield from (f"{text}; fencepost explain HISTORY_CONFLICT" for text in found)
