@@ -105,7 +105,7 @@ def test_log_and_source_notice_that_the_other_has_forgotten(nodes, fault) -> Non
 
 
 def test_disk_that_is_damaged_and_then_wiped_owes_no_log() -> None:
-    rot = {"role": "follower", "pick": 0, "place": 591364977, "mask": 55, "for_ns": SECOND}
+    rot = {"role": "follower", "pick": 0, "place": 0, "mask": 55, "for_ns": SECOND}
     assert {"disk.rot", "cluster.lose-volumes"} <= happened(3, ("disk.rot", rot), ("cluster.lose-volumes", {"pick": 0}))
 
 
