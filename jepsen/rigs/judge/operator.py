@@ -32,13 +32,13 @@ class Operator:
         self._in_doubt_since: dict[tuple[str, int], float] = {}
 
     def attend(self, alarm: str) -> None:
-        """Do what can be done now. The cause of the trouble has been repaired."""
+        """Deal with what the alarm names, once the cause is repaired. Doing more would hide a missing alarm."""
         try:
             with SyncClient(self._form.endpoints(), timeout_s=10) as client:
-                for command in list(client.commands(state="in-doubt")):
+                for command in list(client.commands(state="in-doubt")) if "--state in-doubt" in alarm else []:
                     with suppress(WrongState):  # A query has settled it meanwhile.
                         self._resolve(client, command)
-                if any(client.commands(state="dead")):
+                if "--state dead" in alarm:
                     self._redrive(client)
         except FencepostError as error:  # There may be no leader yet, or a command has moved on.
             self._note(f"the operator gets {error.code}: {error.message}")
