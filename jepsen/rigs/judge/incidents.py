@@ -108,6 +108,7 @@ def _bug(site: Site, what: str) -> None:
         (site.folder / "bug.new").write_text(json.dumps({str(work): what}))
         bug = (site.folder / "bug.new").rename(site.folder / "bug.json")
         site.customers.place()
+    site.customers.place()  # This one waits in the same lanes.
     site.await_alarm(site.random.uniform(2, 8))
     bug.unlink(missing_ok=True)
 

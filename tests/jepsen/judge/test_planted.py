@@ -16,7 +16,7 @@ CALM = Plan(0, "single", "sqlite", "steady", ())
 # The seeds choose what the events hit.
 MAIL_LOSES_RESPONSES = Plan(10, "cluster", "sqlite", "steady", ("failing_customer",))
 BOOKING_DIES = Plan(0, "single", "postgres", "busy", ("handler_raises",), attempts=3)
-BOOKING_IS_RETRIED = Plan(0, "single", "sqlite", "busy", ("handler_raises",))
+MAIL_HANGS = Plan(2, "single", "sqlite", "quiet", ("handler_hangs",))
 
 
 def mutant(name):
@@ -42,7 +42,7 @@ FAULTS = {
         mutant("a naked attempt without a response is retried"),
         r"rule 1: mail-\d+ took effect \d+ times",
     ),
-    "lanes are ignored": (BOOKING_IS_RETRIED, NO_LANES, r"rule 1: \S+ overtook"),
+    "lanes are ignored": (MAIL_HANGS, NO_LANES, r"rule 1: \S+ overtook"),
     "cancellations do not reach the log": (
         CALM,
         changed("runtime.sources.cancellations", "Cancellations._cancels", "dict.fromkeys(names)", "()"),
