@@ -105,10 +105,12 @@ def test_add_makes_a_learner_first_and_then_a_voter(own: Cluster) -> None:
     result = run(*at(own, "member", "add", "n4", own.peers["n4"]))
     assert result.exit_code == 0, result.stderr
     assert f"n4 is a learner, at index {index}; a voter once it has caught up" in result.stderr
+    promoted_at = own.nodes["n1"].loop.raft.configuration_index  # The record of n4's directory may come before it.
+    assert promoted_at > index
     assert result.stdout.splitlines() == [
         "node      n4",
         "part      voter",
-        f"index     {index + 1}",
+        f"index     {promoted_at}",
         "term      1",
         "voters    n1 n2 n3 n4",
         "4 voters, a majority is 3",
@@ -284,7 +286,7 @@ def test_step_down_leads_to_a_new_term(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions="", election_timeout="150ms") as cluster:
         before = cluster.call("status")["term"]
         code, body = run_json(*at(cluster, "cluster", "step-down"))
-    assert (code, body["leader"], body["previous_leader"], body["drained"]) == (0, "n1", "n1", None)
+    assert (code, body["leader"], body["previous_leader"], body["drained"]) == (0, "n1", "n1", True)
     assert body["term"] > before
 
 

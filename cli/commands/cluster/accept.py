@@ -10,7 +10,10 @@ from ...app import Session, subcommand
 
 
 @subcommand(
-    examples=("fencepost cluster accept shop --note 'the orders of Monday were entered again'",),
+    examples=(
+        "fencepost cluster accept ledger --note 'the orders of Monday were entered again'",
+        "fencepost cluster accept",
+    ),
     short_help="Accept that the log or a database has lost data.",
     help="End the disagreements that status reports for the source or resource NAME, or all of them, and stop missing "
     "a source that is no longer defined. What was lost stays lost. A cluster that had halted executes its unfinished "
