@@ -44,7 +44,7 @@ class Invoice(Base):
     payment: Mapped[str | None]
 
 
-add_tables(Base.metadata)
+add_tables(Base.metadata, version=2)
 
 
 class Customer(BaseModel):

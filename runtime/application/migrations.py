@@ -18,7 +18,7 @@ from ...base.foreign import is_instance
 from .database import schema as ledger
 
 VERSION = 2
-"""Rises when the tables change, so that Alembic writes another migration."""
+"""Rises when the tables change."""
 TABLES = ("fencepost_outbox", "fencepost_source")
 """The tables without which a source cannot work."""
 ROW_TABLES = ("fencepost_outbox", "fencepost_kept")
@@ -36,14 +36,16 @@ _SCHEMAS = ("fencepost", "fencepost_scopes")
 def add_tables(target: object, *, version: int = 1) -> None:
     """Add a source's tables and the ledger to a SQLAlchemy ``MetaData``, for ``create_all`` and Alembic.
 
-    Alembic's autogenerate then leaves every table of fencepost alone. Unless a migration already has it, it writes
-    ``add_tables(op, version=N)``, which creates whatever is missing of at least that version of the tables.
-    ``drop_all`` drops the source's tables. Raises :class:`ConfigurationError`.
+    Alembic's autogenerate then leaves every table of fencepost alone. Unless a migration already has at least this
+    ``version`` of the tables, it writes ``add_tables(op, version=N)``, which creates whatever is missing. Version 2
+    came with 0.5.0. ``drop_all`` drops the source's tables. Raises :class:`ConfigurationError`.
     """
     from sqlalchemy import DDL, event, inspect
 
     if version > VERSION:
-        raise ConfigurationError("a newer fencepost wrote this migration", next_step="pip install --upgrade fencepost")
+        raise ConfigurationError(
+            "this version of the tables needs a newer fencepost", next_step="pip install --upgrade fencepost"
+        )
 
     def create(executor: Any, dialect: str, connection: Any) -> None:
         for statement in statements(dialect, connection and partial(_columns, connection)):
@@ -65,8 +67,10 @@ def add_tables(target: object, *, version: int = 1) -> None:
     if not is_instance(given, "sqlalchemy", "MetaData"):
         context = given.get_context()
         create(given, context.dialect.name, None if context.as_sql else given.get_bind())
-    elif not given.info.get("fencepost"):
-        given.info["fencepost"] = True
+        return
+    earlier = given.info.get("fencepost", 0)
+    given.info["fencepost"] = max(earlier, version, 1)
+    if not earlier:
         event.listen(given, "after_create", after_create)
         event.listen(given, "after_drop", after_drop)
         if find_spec("alembic"):
@@ -149,13 +153,13 @@ def _extend_alembic() -> None:
             return (declared or not ours) and bool(users_filters(name, kind, parents))
 
         given = context.metadata if isinstance(context.metadata, Sequence) else [context.metadata]
-        if any(each is not None and each.info.get("fencepost") for each in given):
+        if wanted := max((each.info.get("fencepost", 0) for each in given if each is not None), default=0):
             if not (hasattr(context, "run_name_filters") and hasattr(context, "table_key_to_table")):
                 raise ConfigurationError(
                     "add_tables cannot keep this release of Alembic from dropping fencepost's tables",
                     next_step="upgrade fencepost, or write the migration with an older Alembic",
                 )
             users_filters, context.run_name_filters = context.run_name_filters, is_compared
-            if _migrated_version(context) < VERSION:
+            if _migrated_version(context) < wanted:
                 upgrade.ops.append(Tables(new=not _columns(context.connection, TABLES[0]), create=True))
         return util.PriorityDispatchResult.CONTINUE

@@ -189,7 +189,8 @@ class Exchange:
         self._stored, self._refresh_at, self.missing_migration = (-1, -1), 0, ""
         if memory.stamp is None:
             self.missing_migration = (
-                "run the migration of Django or Alembic, start with create_tables=True, or run  "
+                "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=2), "
+                "start with create_tables=True, or run  "
                 f"fencepost source init {self._name} --config FILE"
             )
         elif not self._stamps:

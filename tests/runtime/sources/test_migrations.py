@@ -137,7 +137,7 @@ def alembic(engine, metadata, tmp_path):
 
 
 @pytest.mark.parametrize("earlier", [False, True])
-def test_alembic_writes_its_migration_although_dev_has_created_the_tables(shop, alembic, tmp_path, earlier):
+def test_alembic_writes_its_migration_although_dev_has_created_the_tables(shop, alembic, metadata, tmp_path, earlier):
     from alembic import command
 
     shop.execute("CREATE TABLE orders (id integer NOT NULL PRIMARY KEY)")
@@ -145,6 +145,8 @@ def test_alembic_writes_its_migration_although_dev_has_created_the_tables(shop, 
         migration = "import fencepost\nfrom alembic import op\nrevision, down_revision = 'a', None\n"
         (tmp_path / "migrations/versions/a.py").write_text(migration + "def upgrade(): fencepost.add_tables(op)")
         alembic(command.stamp, "head")
+        alembic(command.check)  # An upgrade of fencepost alone must not fail a project's checks.
+        add_tables(metadata, version=2)
     alembic(command.revision, autogenerate=True)
     as_in_0_4(shop)  # This stands for the database in production.
     alembic(command.upgrade, "head")
