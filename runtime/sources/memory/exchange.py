@@ -54,7 +54,8 @@ class Exchange:
         """Whether the node is about to stop, so that an outdated stamp is to be replaced at once."""
         self._stamps = self._keeps = False
         self._compared_at = (False, 0)
-        self._stored = self._issued = (-1, -1)
+        self._stored: tuple[int, ...] = ()
+        self._issued: tuple[int, ...] = ()
         """The log's activity when the stored stamp was issued, and when the latest one was."""
         self._refresh_at = self._prune_at = 0.0
 
@@ -130,7 +131,7 @@ class Exchange:
     # -- on the node's loop -----------------------------------------------------------------------
 
     async def is_outdated(self) -> bool:
-        """Whether commands have come or gone since the stored stamp was issued. Runs on the node's loop."""
+        """Whether commands have come or advanced since the stored stamp was issued. Runs on the node's loop."""
         # Evidence is overwritten only to take rows. Until then, the return of the right data ends a disagreement.
         undecided = any(not each.lasting for each in self._records.latest(self._key).disagreements)
         return self._stamps and not undecided and self._records.activity() != self._stored
@@ -186,7 +187,7 @@ class Exchange:
     def _plan(self, memory: Memory) -> None:
         self._stamps = memory.stamp is not None and self._records.replicated
         self._keeps = self._stamps and memory.can_keep and bool(self.keep_ns)
-        self._stored, self._refresh_at, self.missing_migration = (-1, -1), 0, ""
+        self._stored, self._refresh_at, self.missing_migration = (), 0, ""
         if memory.stamp is None:
             self.missing_migration = (
                 "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=2), "

@@ -26,6 +26,7 @@ from ....outbox.dispatch.proposing import CallbackSink, propose
 from ....outbox.dispatch.tenure import Tenure
 from ....outbox.resource import Fence
 from ....outbox.state.codec import Tick, check_note
+from ....outbox.state.command_state import CommandState
 from ....outbox.state.machine import OutboxMachine
 from ....outbox.status import Cause
 from ....raft.core.entry import EntryKind
@@ -148,11 +149,15 @@ class Records:
         served = (key.partition(" ") for key, record in known.items() if not record.retired)
         return sorted(name for subject, _, name in served if subject == "source" and name not in self.defined)
 
-    def activity(self) -> tuple[int, int]:
-        """How many commands are unfinished, and how many there have ever been."""
+    def activity(self) -> tuple[int, ...]:
+        """Counts that change when a command comes, is first attempted, or comes to rest. The first is of the unfinished
+        commands.
+        """
         machine = self._machine
         unfinished = sum(map(len, machine.pending.values())) + len(machine.follow_ups)
-        return unfinished, len(machine.commands) + machine.forgotten
+        states = (CommandState.COMMITTED, CommandState.IN_DOUBT, CommandState.DEAD)
+        by_state = (sum(counts[state] for counts in machine.counts.values()) for state in states)
+        return unfinished, len(machine.commands) + machine.forgotten, *by_state
 
     def log(self, tenure: Tenure, record: Counterpart, *, has_served: bool) -> Log:
         """The log's side of a comparison. A log that has never served the counterpart has nothing to repeat."""

@@ -163,6 +163,38 @@ async def test_older_copy_dispatches_nothing_even_if_the_source_then_fails(shop)
 
 
 @only_sqlite
+async def test_older_copy_does_not_repeat_a_command_that_has_since_gone_in_doubt(shop):
+    def define(outbox):
+        outbox.handlers("mail", guarantee="naked", allow_duplicates=True)
+
+        @outbox.effect("charge", resource="mail")
+        def send(context, payload: int) -> None:
+            shop.charged.append(context.operation_id)
+            raise TimeoutError
+
+    async def stamped(node):
+        await eventually_async(lambda: is_current(node._started.server.sources.relay("shop").exchange))
+
+    async def is_current(exchange):
+        return not await exchange.is_outdated()
+
+    async with shop.node(define=define) as node:
+        await eventually_async(lambda: agrees(shop))
+        await shop.client.pause("mail")
+        await take(shop, "letter", resource="mail")
+        await stamped(node)
+        await reaches(shop, "letter", "committed")
+        shutil.copytree(shop.folder / "n1", shop.folder / "copy")
+        await shop.client.resume("mail")
+        await reaches(shop, "letter", "in-doubt")
+        await stamped(node)
+    swap(shop, "right", "copy")
+    async with shop.node(define=define):
+        await eventually_async(lambda: disagreements(shop), within_s=10, what="a disagreement")
+        assert halts(await finding(shop))
+
+
+@only_sqlite
 async def test_first_leader_waits_for_the_comparison_but_not_for_a_silent_source(shop, monkeypatch):
     async def silence(self):
         await asyncio.Event().wait()
