@@ -77,7 +77,7 @@ class SetCounterpart(Struct, frozen=True, tag="counterpart", omit_defaults=True)
     """Replaces a record. It counts only in the term in which it was prepared, and needs feature level 5."""
 
     key: str
-    """``source NAME`` or ``resource NAME``."""
+    """``source NAME``, ``resource NAME``, or ``table HISTORY`` for a table that a source has led to earlier."""
     term: int
     record: Counterpart
     by: str = ""

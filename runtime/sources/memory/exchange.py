@@ -142,6 +142,11 @@ class Exchange:
             await asyncio.sleep(LEVEL_POLL_S)
         self._compared_at = records.replicated, records.acceptances
         record = records.latest(self._key)
+        if stamp.history and record.history not in ("", stamp.history):
+            # The name now leads to another table, perhaps by mistake. The earlier one must be known when it returns.
+            key, earlier = f"table {record.history}", replace(record, disagreements=(), retired=True)
+            if not records.is_stored(key, earlier):
+                records.write(self._tenure, key, earlier)
         # The table may have had another name, or have two.
         for key in list(records.applied) if stamp.history else ():
             other = records.latest(key)

@@ -19,7 +19,7 @@ from fencepost.runtime.sources.table import MEMORY_COLUMNS
 
 from ...cli.running import run
 from ...waiting import eventually_async
-from .support import BOOKS, only_postgres, only_sqlite
+from .support import BOOKS, Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
 
@@ -501,6 +501,25 @@ async def test_renamed_source_is_recognised_and_a_removed_one_is_missed(shop):
         assert (await cli(shop, "check", "health")).exit_code == 8
         await accept(shop, "store")
         assert (await cli(shop, "check", "health")).exit_code == 0
+
+
+@only_sqlite
+async def test_source_that_was_given_the_wrong_database_is_recognised_once_that_is_corrected(shop):
+    (shop.folder / "other").mkdir()
+    billing = Shop(shop.folder / "other")
+    shop.stack.callback(billing.stack.close)
+    async with billing.table() as table:
+        await table.create()
+    second = f"[sources.billing]\n{billing.keys}"
+    async with shop.node(second):
+        await take(shop, "a", not_before=LATER)
+        await take(billing, "b")
+    async with shop.node(second, keys=billing.keys):
+        assert await agrees(shop)
+    async with shop.node(second):
+        await eventually_async(lambda: agrees(shop), within_s=10)
+        await take(shop, "c")
+        assert (await cli(shop, "check", "health", "--strict")).exit_code == 0
 
 
 @only_sqlite
