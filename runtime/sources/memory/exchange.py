@@ -72,10 +72,12 @@ class Exchange:
             if (suspects := log.record.suspects) and suspects.last_row is None:
                 suspects = replace(suspects, last_row=await table.last_id())
                 log = log._replace(record=replace(log.record, suspects=suspects))
-            await self._on_node(self._compare, memory, log)
+            agrees = await self._on_node(self._compare, memory, log)
             await table.claim(owner, effects, memory)
-            if restored:
-                await self.settle(table, [], [], await self.issue(table, 0))
+            if restored:  # A stamp of this incarnation keeps later comparisons from counting the kept rows as lost.
+                # Below feature level 5 the log can issue none. One without a history says that it lacks nothing.
+                blank = Stamp(incarnation=owner.incarnation) if agrees else None
+                await self.settle(table, [], [], await self.issue(table, 0) or blank)
         except (TableChanged, NotLeader):  # Neither says that the source is unavailable.
             raise
         except Exception:
@@ -160,7 +162,8 @@ class Exchange:
         served = self._key in records.applied if not stamp.history else record.history == stamp.history
         return records.log(self._tenure, record, has_served=served or records.has_work_from_before(stamp.serial))
 
-    async def _compare(self, memory: Memory, log: Log) -> None:
+    async def _compare(self, memory: Memory, log: Log) -> bool:
+        """Record what the comparison finds, and return whether that is nothing. Raises if no row may be taken."""
         records, latest = self._records, self._records.latest(self._key)
         self._check_current()
         self._plan(memory)
@@ -188,6 +191,7 @@ class Exchange:
             raise ConfigurationError(found.message, next_step=found.remedy)
         if halt := records.halt():
             raise ConfigurationError(halt.message, next_step=halt.remedy)
+        return found is None
 
     def _plan(self, memory: Memory) -> None:
         self._stamps = memory.stamp is not None and self._records.replicated

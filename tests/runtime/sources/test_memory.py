@@ -8,9 +8,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from fencepost import Command, Wait
+from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.base.errors import NotFound, ResourceUnavailable
 from fencepost.outbox.dispatch import pruning
 from fencepost.outbox.state import retention
+from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.runtime.sources.memory import exchange, guard
 from fencepost.runtime.sources.memory.exchange import Exchange
 from fencepost.runtime.sources.memory.kept import KeptRows
@@ -303,6 +305,28 @@ async def test_restore_that_lacks_nothing_is_quiet(shop):
         await shop.client.submit(Command("direct", "cards", "charge", "", b"1"))
     await restore(shop)
     async with shop.node():
+        assert await agrees(shop)
+
+
+@only_sqlite
+async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows_are_read(shop, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(FeatureLevels, "_first_entry_data", lambda _: level_entry(4))
+        async with shop.node(KEEP):
+            await take(shop, "a")
+            await back_up(shop)
+            assert (await cli(shop, "cluster", "upgrade")).exit_code == 0
+            await eventually_async(lambda: shop.execute("SELECT history FROM fencepost_source").fetchone()[0])
+            await take(shop, "kept", not_before=LATER)
+    await restore(shop)
+    async with shop.node(KEEP):
+        await reaches(shop, "kept", "committed")
+        await take(shop, "b")
+    async with shop.node(KEEP):
+        assert await agrees(shop)
+        assert (await cli(shop, "cluster", "upgrade")).exit_code == 0
+        for name in "cd":
+            await take(shop, name)
         assert await agrees(shop)
 
 
