@@ -103,7 +103,11 @@ def is_overtaken(source: Memory, owner: Owner) -> bool:
 
 def follows_restore(source: Memory, log: Log) -> bool:
     """Whether the log was restored or recovered since it last served this source."""
-    if not source.owner or not source.stamp or source.owner.cluster != log.owner.cluster:
+    if not source.owner or not source.stamp:
+        return False
+    # A table that an operator has released names no cluster, but its stamp still shows whose it was.
+    released = not source.owner.cluster and source.stamp.history == log.record.history != ""
+    if source.owner.cluster != log.owner.cluster and not released:
         return False
     restored = max(source.stamp.incarnation, log.record.incarnation, 1) < log.owner.incarnation
     return restored and not is_overtaken(source, log.owner) and not _is_new_dev(source, log)

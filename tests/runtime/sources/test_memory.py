@@ -330,6 +330,19 @@ async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows
         assert await agrees(shop)
 
 
+@only_sqlite
+async def test_restore_reads_the_kept_rows_of_a_table_that_was_released_meanwhile(shop):
+    async with shop.node(KEEP):
+        await take(shop, "a", not_before=LATER)
+        await back_up(shop)
+        await take(shop, "kept", not_before=LATER)
+    shop.execute("UPDATE fencepost_source SET cluster = ''")
+    await restore(shop)
+    async with shop.node(KEEP):
+        await reaches(shop, "kept", "committed")
+        assert await agrees(shop)
+
+
 @pytest.mark.parametrize("interrupted", [False, True])
 async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatch, interrupted):
     sent, commit, failures = [], KeptRows._commit, [1] * interrupted
