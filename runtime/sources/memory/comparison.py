@@ -23,6 +23,8 @@ from ..table import Memory, Owner, Stamp
 
 DEV_CLUSTER = "dev"
 """The cluster id of every node that ``fencepost dev`` founds."""
+_FIRST_DEV_INCARNATION = 10**9
+"""Its incarnations are times. That tells it from a cluster to which an operator has given the same id."""
 DISPOSABLE = "fencepost-disposable"
 """The ids of test clusters begin with this. Tests empty their databases at any time, so nothing is compared."""
 _RIGHT_DATA = "start the nodes on their latest data directories, which loses nothing"
@@ -115,7 +117,8 @@ def follows_restore(source: Memory, log: Log) -> bool:
 
 def _is_new_dev(source: Memory, log: Log) -> bool:
     """Each new directory of ``fencepost dev`` has a higher incarnation, and is meant to forget the earlier ones."""
-    return log.owner.cluster == DEV_CLUSTER and not log.record.history and not is_overtaken(source, log.owner)
+    is_dev = log.owner.cluster == DEV_CLUSTER and log.owner.incarnation >= _FIRST_DEV_INCARNATION
+    return is_dev and not log.record.history and not is_overtaken(source, log.owner)
 
 
 def _log_remedy(name: str, incarnation: int, *, is_copy: bool) -> str:

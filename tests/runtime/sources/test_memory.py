@@ -14,10 +14,11 @@ from fencepost.outbox.dispatch import pruning
 from fencepost.outbox.state import retention
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.runtime.sources.memory import exchange, guard
+from fencepost.runtime.sources.memory.comparison import Log, compare
 from fencepost.runtime.sources.memory.exchange import Exchange
 from fencepost.runtime.sources.memory.kept import KeptRows
 from fencepost.runtime.sources.sqlite import SqliteTable
-from fencepost.runtime.sources.table import MEMORY_COLUMNS
+from fencepost.runtime.sources.table import MEMORY_COLUMNS, Memory, Owner, Stamp
 
 from ...cli.running import run
 from ...waiting import eventually_async
@@ -341,6 +342,13 @@ async def test_restore_reads_the_kept_rows_of_a_table_that_was_released_meanwhil
     async with shop.node(KEEP):
         await reaches(shop, "kept", "committed")
         assert await agrees(shop)
+
+
+@pytest.mark.parametrize(("incarnation", "halted"), [(1, True), (1_800_000_000, False)])
+def test_cluster_that_an_operator_has_named_dev_is_compared_like_any_other(incarnation, halted):
+    source = Memory(Owner("dev", 1, 1), Stamp("first", 1, serial=9, unfinished=3))
+    found = compare("shop", source, Log(Owner("dev", incarnation, 1)))
+    assert bool(found and found.halts) == halted
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
