@@ -256,7 +256,7 @@ class SingleNode:
         raft, directory = running.server.loop.raft, running.server.directory
         own = Owner(directory.cluster_id, directory.incarnation, raft.current_term)
         for name, memory in memories.items() if len(raft.configuration.voters) == 1 else ():
-            check_claim(name, memory, own, self._data_dir)
+            check_claim(name, memory, own, self._data_dir, raft.log.last_time_ns)
 
 
 def _done() -> Future[None]:

@@ -34,8 +34,11 @@ async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) ->
     return memory
 
 
-def check_claim(name: str, memory: Memory, own: Owner, data_dir: Path) -> None:
-    """Raises :class:`ConfigurationError` if the table was claimed by another cluster, or after the token ``own``."""
+def check_claim(name: str, memory: Memory, own: Owner, data_dir: Path, written_ns: int = 0) -> None:
+    """Raises :class:`ConfigurationError` if the table was claimed by another cluster, or after the token ``own``.
+
+    ``written_ns`` is the time of the log's last entry.
+    """
     try:
         compare(name, memory, Log(own))
     except WrongCluster as error:
@@ -44,6 +47,8 @@ def check_claim(name: str, memory: Memory, own: Owner, data_dir: Path) -> None:
         other = "a newer copy of this data directory"
         if memory.owner.incarnation > own.incarnation:
             other = "another data directory, or by fencepost dev without one"
+        elif memory.stamp and memory.stamp.history and memory.stamp.serial <= written_ns:
+            return  # An older copy may have claimed the table and taken nothing. Only the relay can tell.
         counted = (
             f", which had {stamp.unfinished} unfinished commands" if (stamp := memory.stamp) and stamp.history else ""
         )

@@ -206,6 +206,21 @@ def test_older_copy_of_the_directory_is_refused_until_it_is_recovered(tmp_path, 
 
 
 @pytest.mark.slow
+def test_right_directory_starts_after_an_older_copy_has_only_claimed_the_table(tmp_path, addresses):
+    shop = Shop(tmp_path, addresses[0])
+    with closing(sqlite3.connect(tmp_path / "shop.db", timeout=10, isolation_level=None)) as database:
+        for number in (1, 2):
+            with shop.single():
+                shop.order(number)
+                eventually(
+                    lambda: not database.execute("SELECT 1 FROM fencepost_outbox").fetchall(),
+                    within_s=30,
+                    what="no row",
+                )
+            database.execute("UPDATE fencepost_source SET term = term + 3")
+
+
+@pytest.mark.slow
 def test_process_that_could_never_take_over_fails_on_entering(tmp_path, addresses, monkeypatch):
     monkeypatch.delenv("SHOP_URL", raising=False)
     release = Shop(tmp_path, addresses[0])
