@@ -22,7 +22,7 @@ from ..raft.node.observers import LoopObserver
 from .sources.coordinator import SourceCoordinator
 
 _LOG = get_logger("fencepost.health")
-_LASTING = {("resource", "stalled"), ("source", "stalled"), ("source", "undefined")}
+_LASTING = {("resource", "stalled"), ("source", "stalled"), ("source", "undefined"), ("cluster", "clock")}
 """These findings are unlikely to pass by themselves. An undefined effect often does, during a rolling release."""
 
 
@@ -91,6 +91,7 @@ class HealthMonitor(LoopObserver):
             stall_after_ns=self._stall_after_ns,
             cluster_id=self._cluster_id,
             catching_up=leads and self.progress.searched_term != loop.raft.current_term,
+            time_error_ns=loop.cluster_time.error_ns(),
             resources=resources,
             sources=sources,
             disagreements=[astuple(each) for each in records.disagreements()],

@@ -85,6 +85,17 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
         yield found(Severity.DEGRADED, "history-conflict", message, "fencepost explain HISTORY_CONFLICT")
     for subject, name, message, remedy, halts in facts.disagreements:
         yield Finding(subject, name, Severity.FAILING if halts else Severity.DEGRADED, "disagreement", message, remedy)
+    if (error_s := round(facts.time_error_ns / SECOND)) > 0:
+        message = f"cluster time is {error_s:,} s ahead of the clocks, so scheduled commands run early"
+        remedy = (
+            "correct the clocks; if they are right, stop all nodes for that long, or pause the resources that must not "
+            "run early: cluster time never goes back, and its lead shrinks by 36 s an hour"
+        )
+        yield found(Severity.DEGRADED, "clock", message, remedy)
+    elif error_s:
+        message = f"cluster time is {-error_s:,} s behind the clock, so scheduled commands run late"
+        remedy = "correct the clock; if it is right, restart the node or run:  fencepost cluster step-down"
+        yield found(Severity.DEGRADED, "clock", message, remedy)
     if facts.catching_up:
         yield found(Severity.NOTICE, "starting", "the new leader has not examined its commands yet")
     for name, resource in facts.resources.items():

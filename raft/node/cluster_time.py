@@ -143,6 +143,18 @@ class ClusterTime:
             ahead_s=round((offset - reference) / SECOND, 3) if offset - reference > SKEW_MAX_NS else 0.0,
         )
 
+    def error_ns(self) -> int:
+        """On a leader, how far cluster time is ahead of the clocks, or (negative) behind the only one.
+
+        It is 0 if the difference is small, or if the next poll will correct it.
+        """
+        survey = self._survey() if self._raft.role is Role.LEADER and self.known else None
+        if survey is None:
+            return 0
+        offset = self.now_ns() - self._clock.monotonic_ns()
+        error_ns = offset - survey.high
+        return error_ns if error_ns > SKEW_MAX_NS or (survey.clocks == 1 and error_ns < -SKEW_MAX_NS) else 0
+
     def _own_offset(self) -> int:
         return self._clock.time_ns() - self._clock.monotonic_ns()
 

@@ -133,3 +133,41 @@ def test_command_is_not_retried_past_the_horizon_even_if_a_nodes_clock_is_behind
         leader = world.active_leader()
         world.until(lambda: leader.record("a").state == "in-doubt")
         assert leader.resource.batches == []
+
+
+def clock_findings(node):
+    return [each.message for each in node.health.findings() if each.cause == "clock"]
+
+
+def test_single_node_says_that_it_has_not_followed_its_clock_until_it_is_elected_again():
+    with World(voters=("n1",), skews={"n1": -3600 * SECOND}) as world:
+        leader = world.active_leader()
+        assert not clock_findings(leader)
+        leader.clock.skew_ns = 0
+        world.advance(3)
+        assert clock_findings(leader) == ["cluster time is 3,600 s behind the clock, so scheduled commands run late"]
+        assert world.logged("needs_attention")[0]["cause"] == "clock"
+        leader.loop.step_down("an operator asked")
+        world.advance(3)
+        assert (error_s(world.active_leader()), clock_findings(leader)) == (0, [])
+
+
+@pytest.mark.parametrize("voters", [("n1",), ("n1", "n2", "n3")])
+def test_health_fails_while_cluster_time_is_ahead_of_the_corrected_clocks(voters):
+    with World(voters=voters, skews=dict.fromkeys(voters, 7200 * SECOND)) as world:
+        leader = world.active_leader()
+        assert not clock_findings(leader)
+        for node in world.up():
+            node.clock.skew_ns = 0
+        world.advance(3)
+        assert "7,200 s ahead of the clocks, so scheduled commands run early" in clock_findings(leader)[0]
+
+
+@wrong_clocks
+def test_one_wrong_clock_among_three_does_not_fail_health(skew):
+    with World() as world:
+        leader = world.active_leader()
+        leader.clock.skew_ns = skew
+        for _ in range(3):
+            assert not clock_findings(leader)
+            world.advance(1)
