@@ -28,6 +28,7 @@ from ..state.machine import OutboxMachine, SubmitResult
 from ..state.retention import is_expired
 from ..state.revival import may_be_revived
 from ..state.tables import ID_PARTS
+from ..status import Cause
 from .admission import Admission
 from .answers import ClientAnswers, Key, expired_error
 
@@ -74,6 +75,8 @@ class ClientService(ClientAnswers):
         """
         self.admits_proposal: Callable[[bytes], bool] = lambda data: True
         """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
+        self.halt: Callable[[], Cause | None] = lambda: None
+        """Why this log may be given up for another one, which would lose the commands that it acknowledges now."""
         self.draining = False
 
     # -- RequestHandler ---------------------------------------------------------------------------
@@ -160,7 +163,10 @@ class ClientService(ClientAnswers):
 
     def _admit(self, keys: list[Key], data: list[bytes], commands: list[Command | None]) -> None:
         if self._loop.raft.role is _LEADER:  # Only the leader checks backlog limits. Other nodes refuse all proposals.
-            refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
+            if halt := self.halt():
+                refusals = dict.fromkeys(range(len(keys)), f"the cluster has halted: {halt.message}")
+            else:
+                refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
             for position, reason in refusals.items():
                 self.answer_all([keys[position]], AnswerStatus.RETRY, "BUSY", reason)
             if refusals:

@@ -65,6 +65,7 @@ class SourceCoordinator(LoopObserver):
         self.records = records
         self._guard = DispatchGuard(records, loop, machine)
         effects.set_guard(self._guard)
+        service.halt = records.halt
         self.sources: dict[str, Source] = {}
         self._cluster_id = cluster_id
         self._effects = effects

@@ -30,7 +30,7 @@ class Disagreement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     index: int
     """The log's last index when this was found."""
     halts: bool = False
-    """Whether the cluster takes no row and dispatches nothing."""
+    """Whether the cluster takes no command and dispatches nothing."""
     lasting: bool = False
     """Whether the evidence may have been overwritten, so that a comparison which finds nothing does not end this."""
 

@@ -122,7 +122,7 @@ class Records:
         ]
 
     def halt(self) -> Cause | None:
-        """Why the cluster takes no row and dispatches nothing. This is asked in every turn of the loop."""
+        """Why the cluster takes no command and dispatches nothing. This is asked in every turn of the loop."""
         for record in self.applied.values():
             for each in self._open(record) if record.disagreements else ():
                 if each.halts:

@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.api.handlers.levels import FeatureLevels
-from fencepost.base.errors import NotFound, ResourceUnavailable
+from fencepost.base.errors import Busy, NotFound, ResourceUnavailable
 from fencepost.outbox.dispatch import pruning
 from fencepost.outbox.state import retention
 from fencepost.raft.node.apply.cluster import level_entry
@@ -130,6 +130,20 @@ async def test_empty_log_halts_until_the_right_one_is_back_or_the_loss_is_accept
         await reaches(shop, "d", "succeeded")
         assert await agrees(shop)
         assert "known" in (await cli(shop, "log", "tail")).stdout
+
+
+@only_sqlite
+async def test_halted_log_acknowledges_no_command_that_the_right_one_would_lack(shop):
+    command = Command("direct", "cards", "charge", "", b"1")
+    async with shop.node():
+        await take(shop, "a", not_before=LATER)
+    swap(shop, "right")
+    async with shop.node():
+        await finding(shop)
+        with pytest.raises(Busy, match="another log"):
+            await shop.client.submit(command, wait=Wait.COMMITTED, timeout_s=1)
+        await accept(shop)
+        assert not (await shop.client.submit(command)).replayed
 
 
 async def test_empty_log_goes_on_if_nothing_was_unfinished_and_the_finding_lasts(shop):
