@@ -122,11 +122,12 @@ def _is_new_dev(source: Memory, log: Log) -> bool:
 
 
 def _log_remedy(name: str, incarnation: int, *, is_copy: bool) -> str:
-    way = "stop them and use fencepost cluster recover --unsafe" if is_copy else "use fencepost snapshot restore"
-    return (
-        f"{_RIGHT_DATA}; if those are gone, {way} with --incarnation {incarnation + 1}; "
-        f"or give up what is missing:  {suggested('cluster accept', name)}"
-    )
+    option = f"--incarnation {incarnation + 1}"
+    way = f"use fencepost snapshot restore with {option}"
+    if is_copy:  # Each recovered node becomes a cluster of its own.
+        way = f"stop the nodes, run fencepost cluster recover --unsafe {option} on only one of them, and add the rest"
+    accept = suggested("cluster accept", name)
+    return f"{_RIGHT_DATA}; if those are gone, {way}; or give up what is missing:  {accept}"
 
 
 def _wrong_cluster(name: str, owner: Owner, stamp: Stamp) -> WrongCluster:

@@ -170,6 +170,7 @@ async def test_older_copy_dispatches_nothing_even_if_the_source_then_fails(shop)
     async with shop.node():
         found = await finding(shop)
         assert "lacks 1 of its rows or cancellations, and could repeat 1 commands" in found.message
+        assert "recover --unsafe --incarnation 2 on only one of them" in found.remedy
         await shop.client.resume("cards")
     shop.execute("ALTER TABLE fencepost_source RENAME TO hidden")
     async with shop.node():
