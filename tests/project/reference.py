@@ -319,6 +319,8 @@ def limit_text(place: str) -> str:
     lowered = name.lower()
     if "bytes" in lowered:
         return format_size(value) if value >= 1024 else f"{value} bytes"
+    if lowered.endswith("_ns"):
+        return f"{value / 1e9:g} s"
     if lowered.endswith("_s"):
         return f"{value:g} s"
     return f"{value:,}"
