@@ -137,8 +137,11 @@ def emptied_definitions(site: Site) -> None:
 
 
 def wrong_clock(site: Site) -> None:
-    """One machine starts with its clock two hours off, and the clock is corrected while it runs."""
-    offset_s = site.random.choice([-7200, 7200])
+    """One machine starts with its clock two hours off, and the clock is corrected while it runs.
+
+    A single node's clock is only half a minute ahead, because the remedy is to stop the node for that long.
+    """
+    offset_s = site.random.choice([-7200, 7200 if isinstance(site.form, Cluster) else 30])
     names = site.form.node_hosts
     if isinstance(site.form, Cluster):
         names = [site.random.choice([*site.form.nodes, site.form.handler_hosts[0]])]
@@ -156,6 +159,8 @@ def wrong_clock(site: Site) -> None:
     (site.folder / "wrong-clock").unlink()
     site.processes.supervise(2)
     if offset_s > 0 and not isinstance(site.form, Cluster):
+        if not site.operator.wait_for_the_clock(site.judge.check(strict=False)):
+            raise Violation(2, "the check does not say that cluster time is ahead of the corrected clock")
         early |= {Work("charge", ticket + 1) for ticket in range(first, len(site.customers.orders))}
         site.judge.exempt(Exemption.CLOCK_AHEAD, early)
     site.customers.place(in_s=5)

@@ -42,12 +42,27 @@ class Operator:
                     self._redrive(client)
         except FencepostError as error:  # There may be no leader yet, or a command has moved on.
             self._note(f"the operator gets {error.code}: {error.message}")
+        if "behind the clock" in alarm:
+            self._run("cluster step-down")
         if self.has_restored:
             self._repair_rows()
             if remedy := re.search(r"fencepost (cluster accept \w+)", alarm):
-                self._decide(remedy[1])
-                done = self._form.processes.run(*self._form.command_line(*remedy[1].split()), check=False)
-                self._note(done.stdout + done.stderr)
+                self._run(remedy[1])
+
+    def wait_for_the_clock(self, alarm: str) -> bool:
+        """If the alarm says that cluster time is ahead, stop all nodes for that long. Returns whether it does."""
+        if ahead := re.search(r"cluster time is (\d+) s ahead", alarm):
+            self._decide(f"stop the nodes for {ahead[1]} s")
+            for name in self._form.node_hosts:
+                self._form.processes.stop(name)
+            self._form.processes.supervise(int(ahead[1]) + 1)
+            self._form.start(*self._form.node_hosts)
+        return bool(ahead)
+
+    def _run(self, command: str) -> None:
+        self._decide(command)
+        done = self._form.processes.run(*self._form.command_line(*command.split()), check=False)
+        self._note(done.stdout + done.stderr)
 
     def _decide(self, what: str) -> None:
         self.decisions += 1
