@@ -82,8 +82,10 @@ class SourceFacts:
     counted: bool = True
     """Whether this leader has counted the table's rows."""
     failure: Cause | None = None
-    holding: str = ""
-    """Why the relay leaves due rows in the table, if it does."""
+    holding: Mapping[str, str] = field(default_factory=dict)
+    """Why the relay leaves due rows in the table, by resource."""
+    relayed_ns: int = 0
+    """When the relay last took a row, or else when it started."""
     refused: int = 0
     first_refused: tuple[int, str] | None = None
     """The id and the error of the oldest refused row."""

@@ -17,7 +17,7 @@ from ...base.values import suggested
 from ..state.follow_ups import origin_of
 from ..state.record import CommandRecord
 from ..status import Finding, Severity
-from .facts import DispatchFacts, Facts, ResourceFacts, SourceFacts
+from .facts import DispatchFacts, Facts, ResourceFacts, SourceFacts, Waiting
 
 DEGRADED_SHARE = 0.05
 """A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
@@ -30,6 +30,8 @@ BLOCKED_S = 10.0
 """A blocked effects loop stops all calls, and their timeouts too. After this time it degrades their resources."""
 INACTIVE_NS = 5 * SECOND
 """An activation or a drain may keep commands waiting for this long."""
+REFILL_NS = 5 * SECOND
+"""A source that holds back rows for a resource with nothing to do takes some within this time."""
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
 _UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
 
@@ -44,7 +46,7 @@ def _stalls(facts: Facts) -> Iterator[Finding]:
     """The rule of progress."""
     limit_ns, span = facts.now_ns - facts.stall_after_ns, format_duration(facts.stall_after_ns)
     for name, resource in facts.resources.items():
-        if (wait := resource.longest_wait) and wait.since_ns <= limit_ns and not resource.pause:
+        if wait := _stalled(resource, facts):
             message = f"{_named(wait.command)} has not advanced for over {span}: {resource.explanation}"
             message += f"; its last error: {wait.command.error}" if wait.command.error else ""
             operation_id = wait.command.operation_id
@@ -55,6 +57,11 @@ def _stalls(facts: Facts) -> Iterator[Finding]:
             message = f"the rows of its table have not advanced for over {span}"
             remedy = "look for a transaction that locks fencepost_outbox or its oldest row"
             yield Finding("source", name, Severity.DEGRADED, "stalled", message, remedy)
+
+
+def _stalled(resource: ResourceFacts, facts: Facts) -> Waiting | None:
+    wait = resource.longest_wait
+    return wait if wait and wait.since_ns <= facts.now_ns - facts.stall_after_ns and not resource.pause else None
 
 
 def _open_decisions(facts: Facts) -> Iterator[Finding]:
@@ -101,7 +108,7 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
     for name, resource in facts.resources.items():
         yield from _of_resource(name, resource)
     for name, source in facts.sources.items():
-        yield from _of_source(name, source)
+        yield from _of_source(name, source, facts)
 
 
 def _of_resource(name: str, resource: ResourceFacts) -> Iterator[Finding]:
@@ -160,7 +167,7 @@ def _hindrances(name: str, seen: DispatchFacts) -> Iterator[Finding]:
     yield found(cause, message, suggested("command show", command.operation_id), command.operation_id)
 
 
-def _of_source(name: str, source: SourceFacts) -> Iterator[Finding]:
+def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding]:
     found = partial(Finding, "source", name)
     if not source.defined:
         remedy = f"define it again and reload; if it is gone for good, run:  {suggested('cluster accept', name)}"
@@ -170,8 +177,10 @@ def _of_source(name: str, source: SourceFacts) -> Iterator[Finding]:
     elif not source.counted:
         yield found(Severity.NOTICE, "starting", "its rows have not been counted yet")
     if source.holding:
-        remedy = "find out why they do not finish:  fencepost command list --state committed"
-        yield found(Severity.DEGRADED, "held-rows", f"due rows wait in the table, because {source.holding}", remedy)
+        stuck = next((each for each in source.holding if not _makes_room(each, source, facts)), "")
+        message = f"due rows wait in the table, because {source.holding[stuck or next(iter(source.holding))]}"
+        remedy = "find out why they do not finish:  fencepost command list --state committed" if stuck else ""
+        yield found(Severity.DEGRADED if stuck else Severity.NOTICE, "held-rows", message, remedy)
     if source.first_refused:
         row_id, error = source.first_refused
         remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else REFUSED_REMEDY
@@ -183,6 +192,15 @@ def _of_source(name: str, source: SourceFacts) -> Iterator[Finding]:
     elif source.missing_migration:
         message = "a lost disk or a restored database could go unnoticed"
         yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
+
+
+def _makes_room(name: str, source: SourceFacts, facts: Facts) -> bool:
+    """Rows that wait for a resource are the end of its backlog, and so are as healthy as the resource is."""
+    resource = facts.resources.get(name)
+    if resource is None or resource.dispatch is None or _stalled(resource, facts) or any(_of_resource(name, resource)):
+        return False
+    # A fast resource runs out of commands between two reads of the table.
+    return resource.dispatch.due > resource.in_doubt or facts.now_ns < source.relayed_ns + REFILL_NS
 
 
 def _named(command: CommandRecord) -> str:

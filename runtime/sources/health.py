@@ -23,16 +23,18 @@ class SourceHealth:
         self._survey: Survey | None = None
         self._read_ns = self._surveyed_ns = self._first_row_ns = now_ns
         """When the table was last read, when it was last counted, and when its first ready row last changed."""
+        self._relayed_ns = now_ns
 
     def facts(self, now_ns: int) -> SourceFacts:
         progress, survey = self._progress, self._progress.survey
         self._observe(survey, now_ns)
         # The application may have deleted the rows that were held back.
-        holding = progress.holding if survey is None or _has_due_rows(survey) else ""
+        holding = progress.holding if survey is None or _has_due_rows(survey) else {}
         facts = SourceFacts(
             counted=survey is not None and progress.state != "waiting",
             failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
             holding=holding,
+            relayed_ns=self._relayed_ns,
             # Rows that are held back wait for a resource, whose own progress is measured.
             waiting_since_ns=None if holding else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
@@ -55,6 +57,8 @@ class SourceHealth:
             self.tracker.note_error(*progress.failure, now_ns)
         if reads:
             self._read_ns = now_ns
+        if relayed:
+            self._relayed_ns = now_ns
         if survey is not None and survey is not self._survey:
             if self._survey is None or survey.first_ready != self._survey.first_ready:
                 self._first_row_ns = now_ns

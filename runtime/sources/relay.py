@@ -7,10 +7,10 @@ interrupted, repeated, or executed by two relays.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Hashable, Sequence
+from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
@@ -48,8 +48,8 @@ class Progress:
     """The number of refused rows plus the number of failed reads."""
     survey: Survey | None = None
     unread_tables: Sequence[str] = ()
-    holding: str = ""
-    """Why due rows are left in the table, if any are."""
+    holding: Mapping[str, str] = field(default_factory=dict)
+    """Why due rows are left in the table, by resource."""
 
 
 class Relay:
@@ -134,7 +134,7 @@ class Relay:
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source_active", source=self._name)
             if window.paused or not more:  # A pause that has ended may begin again later in this pass.
-                self.progress.holding = next((reason for _, reason in window.paused.values()), "")
+                self.progress.holding = {key.partition("\n")[0]: why for key, (_, why) in window.paused.copy().items()}
             empty_reads = 0 if found else empty_reads + 1
             # Starting again means scanning the rows that stay. That must not happen so often that it burdens the
             # database, or so early that no pass gets beyond those rows.

@@ -11,6 +11,7 @@ import pytest
 
 from fencepost import EffectContext, Ending, Node, Outbox, Retry
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.outbox.health import findings
 from fencepost.runtime.config.cluster_files import client_address
 from fencepost.runtime.sources.sqlite import SCHEMA
 
@@ -68,6 +69,39 @@ def test_hung_handlers_with_a_long_timeout_fail_the_plain_check(shop):
         assert "fencepost command show order-0 --history" in result.stdout
         answer.set()
         eventually(lambda: shop.cli("check", "health", "--strict").exit_code == 0)
+
+
+def test_rows_that_wait_for_a_rate_or_a_pause_raise_no_alarm(shop):
+    shop.outbox.handlers("mail", guarantee="keyed", rate="1/m", max_pending=2)
+
+    @shop.outbox.effect(resource="mail")
+    def send(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single():
+        for number in range(6):
+            shop.order(send, number)
+        eventually(lambda: "due rows wait in the table" in shop.cli("status").stdout)
+        assert shop.cli("check", "health", "--strict").exit_code == 0
+        assert shop.cli("resource", "pause", "mail").exit_code == 0
+        assert shop.cli("check", "health", "--strict", "--allow", "paused").exit_code == 0
+
+
+def test_rows_that_wait_because_doubt_fills_their_resource_fail_the_plain_check(shop, monkeypatch):
+    monkeypatch.setattr(findings, "REFILL_NS", 0)
+    shop.outbox.handlers("mail", guarantee="naked", allow_duplicates=True, max_pending=1)
+
+    @shop.outbox.effect(resource="mail")
+    def send(context: EffectContext, order: int) -> None:
+        raise OSError("reset")
+
+    with shop.single():
+        for number in range(2):
+            shop.order(send, number)
+        eventually(lambda: "in-doubt" in shop.causes())
+    with shop.single():  # The new leader has seen no failed call.
+        eventually(lambda: shop.causes() == ["held-rows", "in-doubt"])
+        assert shop.cli("check", "health").exit_code == 8
 
 
 def test_dead_follow_up_is_logged_with_its_exception_and_fails_the_strict_check(shop, caplog):

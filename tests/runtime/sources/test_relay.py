@@ -158,6 +158,16 @@ async def test_refused_rows_are_retried_once_their_effect_is_defined(shop):
         await eventually_async(lambda: shop.execute("SELECT id FROM books").fetchall() == [("early",)])
 
 
+async def degraded(shop, **counts):
+    """The source's health, once the resource's first failure has degraded it."""
+
+    async def look():
+        health = (await shop.status(**counts))["health"]
+        return health if health["state"] == "degraded" else None
+
+    return await eventually_async(look)
+
+
 @pytest.mark.endure
 @pytest.mark.parametrize(("lane", "limit"), [("a", "LANE_COMMANDS_MAX"), ("", "RESOURCE_COMMANDS_MAX")])
 async def test_the_backlog_of_a_stalled_resource_stays_in_the_source_table(shop, monkeypatch, lane, limit):
@@ -167,8 +177,7 @@ async def test_the_backlog_of_a_stalled_resource_stays_in_the_source_table(shop,
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys)):
         await eventually_async(lambda: shop.charged)
-        health = (await shop.status(backlog=40, relayed=51))["health"]
-        assert health["state"] == "degraded"
+        health = await degraded(shop, backlog=40, relayed=51)
         assert health["last_error"].startswith(f"due rows wait in the table, because {'lane' if lane else 'resource'}")
         shop.execute("CREATE TABLE books(id text)")
         await eventually_async(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
@@ -182,8 +191,8 @@ async def test_rows_for_a_resource_at_its_limit_of_unfinished_commands_wait_and_
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys + "\nmax_pending = 20")):
         await eventually_async(lambda: shop.charged)
-        health = (await shop.status(backlog=10, relayed=21, refused=0))["health"]
-        assert (health["state"], "limit of 20 (max_pending)" in health["last_error"]) == ("degraded", True)
+        health = await degraded(shop, backlog=10, relayed=21, refused=0)
+        assert "limit of 20 (max_pending)" in health["last_error"]
         shop.execute("CREATE TABLE books(id text)")
         await eventually_async(
             lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(1, 31)]
