@@ -114,7 +114,9 @@ class WaitSearch:
         progress, (opened_ns, attempts) = self._progress, _last_run(command)
         due_ns = max(opened_ns, command.not_before_ns, progress.resumed_ns, progress.lane_moved_ns(command))
         if len(attempts) >= KEEPS_FAILING_FROM:
-            return max(due_ns, attempts[0])
+            # Its earlier retries may have waited for their turn, and that was not its fault while the line moved.
+            *_, retried_ns, failing_ns = attempts[:KEEPS_FAILING_FROM]
+            return max(due_ns, attempts[0], min(progress.line_moved_ns(retried_ns), failing_ns))
         assumed_ns = self._snapshot_ns if self._term < command.term + CRASH_LOOP_TERMS else 0
         if attempts and (command.state is CommandState.DISPATCHED or command.next_try_ns > now_ns):
             own_ns = attempts[-1]

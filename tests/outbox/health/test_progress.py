@@ -277,6 +277,18 @@ def test_retry_that_waits_for_its_turn_behind_a_backlog_raises_no_alarm():
         assert (leader.record("bad").attempt, shop.alarms()) == (2, [])
 
 
+def test_wait_behind_a_backlog_does_not_count_against_the_third_attempt():
+    with Shop(Retryable("503"), interval_ns=S) as shop:
+        leader = shop.active_leader()
+        shop.order("bad", *map(str, range(2 * STALL_S)))
+        shop.until(lambda: leader.record("bad").failures == 2, within_s=30)
+        leader.resource.hold_after = True
+        shop.advance(STALL_S - 2)
+        assert (leader.record("bad").attempt, shop.alarms()) == (3, [])
+        shop.advance(3)
+        assert shop.stalled() == ["bad"]
+
+
 def test_rate_that_is_slower_than_the_limit_raises_no_alarm():
     with Shop(interval_ns=(STALL_S + 3) * S) as shop:
         shop.active_leader()
