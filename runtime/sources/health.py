@@ -12,6 +12,8 @@ from .table import Survey
 
 FIRST_ROW_NS = 5 * SECOND
 """A relay that drains a backlog gets past the table's first row within this time."""
+FIRST_READ_NS = 2 * SECOND
+"""The time that a new leader gets to find out why old rows wait. ``check health`` waits longer for its first read."""
 
 
 class SourceHealth:
@@ -23,20 +25,21 @@ class SourceHealth:
         self._survey: Survey | None = None
         self._read_ns = self._surveyed_ns = self._first_row_ns = now_ns
         """When the table was last read, when it was last counted, and when its first ready row last changed."""
-        self._relayed_ns = now_ns
+        self._started_ns = self._relayed_ns = now_ns
 
     def facts(self, now_ns: int) -> SourceFacts:
         progress, survey = self._progress, self._progress.survey
         self._observe(survey, now_ns)
         # The application may have deleted the rows that were held back.
         holding = progress.holding if survey is None or _has_due_rows(survey) else {}
+        is_starting = progress.state == "waiting" and now_ns < self._started_ns + FIRST_READ_NS
         facts = SourceFacts(
             counted=survey is not None and progress.state != "waiting",
             failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
             holding=holding,
             relayed_ns=self._relayed_ns,
             # Rows that are held back wait for a resource, whose own progress is measured.
-            waiting_since_ns=None if holding else self._waiting_since_ns(survey),
+            waiting_since_ns=None if holding or is_starting else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
         )
         if self._exchange:

@@ -5,7 +5,7 @@ import pytest
 from fencepost.outbox.health.facts import Facts
 from fencepost.outbox.health.findings import assess
 from fencepost.runtime.sources import relay
-from fencepost.runtime.sources.health import SourceHealth
+from fencepost.runtime.sources.health import FIRST_READ_NS, SourceHealth
 from fencepost.runtime.sources.postgres import SCHEMA
 from fencepost.runtime.sources.table import Owner, Survey
 
@@ -38,6 +38,16 @@ def test_source_is_stalled_only_if_its_rows_do_not_advance(survey, working, stal
         facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S)})
         stalled += [second for each in assess(facts) if each.cause == "stalled"]
     assert stalled == list(range(stalled_from_s or 30, 30))
+
+
+def test_old_rows_are_no_stall_while_a_new_leader_makes_its_first_read():
+    health = SourceHealth("app", relay.Progress(survey=old_rows(1)), 0)
+
+    def causes(now_ns):
+        return [each.cause for each in assess(Facts(now_ns=now_ns, sources={"app": health.facts(now_ns)}))]
+
+    assert causes(FIRST_READ_NS - 1) == ["starting"]
+    assert causes(FIRST_READ_NS) == ["stalled", "starting"]
 
 
 def other_table(shop):
