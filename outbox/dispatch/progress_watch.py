@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from itertools import islice
 from typing import Any
 
 from ...base.units import SECOND
@@ -11,7 +12,7 @@ from ...raft.node.apply.cluster import SetPause, decode_change
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..health.facts import Waiting
-from ..health.progress import Progress, WaitSearch
+from ..health.progress import ENDINGS_KEPT, Progress, WaitSearch
 from ..state.changes import Changes
 from ..state.follow_ups import find_command
 from ..state.machine import OutboxMachine
@@ -43,6 +44,7 @@ class ProgressWatch(LoopObserver):
         self._search_at = 0
         self.searched_term = 0
         """The term in which the last complete search began."""
+        self._recall_endings()
 
     def commands_changed(self, changes: Changes) -> None:
         for _, commands in changes.changed if changes.settled else ():
@@ -61,6 +63,12 @@ class ProgressWatch(LoopObserver):
 
     def restored(self, snapshot: Snapshot) -> None:
         self._snapshot_ns, self._found, self._search = snapshot.last_time_ns, {}, None
+        self._recall_endings()
+
+    def _recall_endings(self) -> None:
+        """A snapshot has no record of progress, but it has the last commands that ended, unless they are archived."""
+        for command in reversed(list(islice(reversed(self._machine.ended), ENDINGS_KEPT))):
+            self._progress[command.resource].record([command], self._machine.pending[command.resource].values())
 
     def before_turn_ends(self, now: int) -> None:
         visited = 0

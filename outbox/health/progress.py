@@ -85,7 +85,7 @@ class WaitSearch:
     """Finds the command that has not advanced for longest, among those that :meth:`visit` gets in their lanes' order.
 
     ``interval_ns`` is the rate limit's time between attempts. ``snapshot_ns`` is the time of the snapshot that this
-    node has loaded. It knows no ending or pause from before, and so assumes that work advanced until then.
+    node has loaded. It knows few endings and no pause from before, and so assumes that work advanced until then.
     """
 
     def __init__(self, progress: Progress, *, interval_ns: int, snapshot_ns: int, term: int) -> None:

@@ -11,6 +11,7 @@ from fencepost.outbox.dispatch.progress_watch import UNDEFINED_NAMES_MAX
 from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.handlers import Retryable
 from fencepost.outbox.health import findings
+from fencepost.outbox.health.progress import CRASH_LOOP_TERMS
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, encode
@@ -265,6 +266,19 @@ def test_backlog_that_drains_raises_no_alarm(lanes, voters, snapshot):
         assert shop.stalled() == []
         shop.settle(within_s=30)
         assert shop.alarms() == []
+
+
+def test_backlog_that_has_outlasted_many_leaders_raises_no_alarm_after_a_snapshot():
+    with Shop(interval_ns=2 * S) as shop:
+        shop.active_leader()
+        shop.order(*map(str, range(20)))
+        for _ in range(CRASH_LOOP_TERMS + 1):
+            shop.advance(3)
+            shop.replace_leader()
+        shop.advance(3)
+        shop.until(lambda: shop.leader().machine.ended)
+        shop.replace_leader(snapshot=True)
+        assert (shop.stalled(), shop.alarms()) == ([], [])
 
 
 def test_retry_that_waits_for_its_turn_behind_a_backlog_raises_no_alarm():
