@@ -32,7 +32,8 @@ URLS_WAIT_S = 5.0
 _RELOADERS = {"django.utils.autoreload": "RUN_MAIN", "werkzeug._reloader": "WERKZEUG_RUN_MAIN"}
 """The module of each reloader, and the variable by which it marks its child."""
 _DJANGO_PROGRAMS = ("manage.py", "django-admin", "django/__main__.py")
-_FLASK_TOOLS = ("db", "routes", "shell")
+_FLASK_TOOLS = ("", "db", "routes", "shell")
+"""Without a command, Flask loads the application to list its commands."""
 _LOG = get_logger("fencepost.embedding")
 
 
@@ -129,7 +130,7 @@ def is_reloader_parent() -> bool:
 def _is_loaded_for_a_tool() -> bool:
     """Whether a command such as ``migrate`` is loading the application. The user's own commands may want a node."""
     if context := _flask_context():
-        return context.find_root().invoked_subcommand in _FLASK_TOOLS and not sys.modules["flask"].has_app_context()
+        return _flask_command(context.find_root()) in _FLASK_TOOLS and not sys.modules["flask"].has_app_context()
     if (command := _django_command()) in ("", "runserver"):
         return False
     apps = sys.modules["django.apps"].apps
@@ -140,6 +141,16 @@ def _is_loaded_for_a_tool() -> bool:
 def _django_command() -> str:
     managed = "django.core.management" in sys.modules and "".join(sys.argv[:1]).endswith(_DJANGO_PROGRAMS)
     return ("".join(sys.argv[1:2]) or "help") if managed else ""
+
+
+def _flask_command(root: Any) -> str:
+    """Click names a command once it is found. To find one such as Flask-Migrate's, Flask loads the application."""
+    if root.invoked_subcommand:
+        return str(root.invoked_subcommand)
+    with suppress(sys.modules["click"].UsageError):  # A program may have called Flask with other arguments.
+        _, words, _ = root.command.make_parser(root).parse_args(sys.argv[1:])
+        return "".join(words[:1])
+    return "unknown"
 
 
 def _flask_context() -> Any:

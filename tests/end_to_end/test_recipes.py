@@ -179,3 +179,26 @@ def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, comm
             assert (name, found.state) == (name, "succeeded")
             assert found.result[0] == code
             assert found.result[1] != server.pid or not (reload or "--workers" in command)
+
+
+# Like Flask-Migrate, the application itself adds the group "db", so Flask loads it before it knows the command.
+COMMANDS = """
+group = flask.cli.AppGroup("db")
+group.command("upgrade")(lambda: None)
+app.cli.add_command(group)
+app.cli.command("own", context_settings={"allow_extra_args": True})(lambda: None)
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "starts"),
+    [("db upgrade", False), ("--app app --debug db upgrade", False), ("--help", False), ("", False), ("own db", True)],
+)
+def test_of_the_commands_of_flask_only_the_applications_own_start_a_node(site, words, starts):
+    append("tasks.py", TASKS)
+    append("mail.py", "")
+    append("app.py", FLASK.format(start=START.replace("outbox=outbox", f"outbox=outbox, address={site.node!r}")))
+    append("app.py", COMMANDS)
+    done = subprocess.run(["flask", *words.split()], capture_output=True, text=True, check=bool(words))
+    assert "Traceback" not in done.stderr
+    assert Path("data").exists() == starts
