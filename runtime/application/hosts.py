@@ -14,8 +14,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from importlib import import_module
 from typing import Any
@@ -34,6 +34,7 @@ _RELOADERS = {"django.utils.autoreload": "RUN_MAIN", "werkzeug._reloader": "WERK
 _DJANGO_PROGRAMS = ("manage.py", "django-admin", "django/__main__.py")
 _FLASK_TOOLS = ("", "db", "routes", "shell")
 """Without a command, Flask loads the application to list its commands."""
+_OWN_TOOL_LOADS = threading.Event()
 _LOG = get_logger("fencepost.embedding")
 
 
@@ -127,8 +128,20 @@ def is_reloader_parent() -> bool:
     return _module_handling(signal.SIGTERM) in _RELOADERS
 
 
+@contextmanager
+def loading_for_a_tool() -> Iterator[None]:
+    """Ignore the starts in the modules that a command of fencepost imports during the block, on any thread."""
+    _OWN_TOOL_LOADS.set()
+    try:
+        yield
+    finally:
+        _OWN_TOOL_LOADS.clear()
+
+
 def _is_loaded_for_a_tool() -> bool:
     """Whether a command such as ``migrate`` is loading the application. The user's own commands may want a node."""
+    if _OWN_TOOL_LOADS.is_set():
+        return True
     if context := _flask_context():
         return _flask_command(context.find_root()) in _FLASK_TOOLS and not sys.modules["flask"].has_app_context()
     if (command := _django_command()) in ("", "runserver"):

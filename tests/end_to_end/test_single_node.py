@@ -125,3 +125,11 @@ def test_commands_and_fences_outlive_a_killed_worker_and_the_move_to_three_nodes
         assert (later["state"], later["not_before_ns"]) == ("committed", due)
     _, clusters, terms = zip(*map(noted, ("first", "after-kill", "meanwhile", "last")), strict=True)
     assert (len(set(clusters)), list(terms)) == (1, sorted(set(terms)))
+
+
+def test_definitions_and_dev_ignore_a_start_in_the_module_that_they_load(tmp_path, addresses):
+    (tmp_path / "shop.py").write_text(SHOP + "start()\n")
+    subprocess.run([*node_command(), "definitions", "shop:outbox", "--service", "http://127.0.0.1:1"], check=True)
+    assert not (tmp_path / "data").exists()
+    with running(*node_command(), "dev", "shop:outbox", "--address", addresses["n1"], "--data-dir", "data"):
+        ok("wait", "--for", "ready", "--endpoints", client_address(addresses["n1"]))

@@ -62,6 +62,7 @@ def definitions(
     out: Path | None,
     check: Path | None,
 ) -> None:
+    from ....runtime.application.hosts import loading_for_a_tool
     from ....runtime.application.shared_file import differences, tables_of, toml_lines
     from ....runtime.application.worker.secrets import VARIABLE
     from ....runtime.application.worker.serving import load_outbox
@@ -73,7 +74,7 @@ def definitions(
     except ValueError as error:
         raise UsageProblem(f"--service: {error}") from None
     session.log_to_stderr("warning")
-    with redirect_stdout(sys.stderr):  # What the module prints must not end up in the file.
+    with loading_for_a_tool(), redirect_stdout(sys.stderr):  # What the module prints must not end up in the file.
         outbox = load_outbox(target, needs_handlers=False)
     if not (secret_env or secret_file or is_loopback(f"[{host}]:80")):
         secret_env = VARIABLE
