@@ -44,7 +44,9 @@ def statements(dialect: str) -> list[str]:
     return [_ON_POSTGRES]
 
 
-def tables(dialect: str) -> list[str]:
-    """The tables that hold the fence and the records. Once they are emptied, the ledger is as new."""
+def forgetting(dialect: str, clusters: str) -> dict[str, str]:
+    """By table, the statements after which the ledger is as new for the clusters that the query ``clusters`` gives."""
     prefix = sqlite.TABLE_PREFIX if dialect == "sqlite" else f"{postgres.SCHEMA_NAME}."
-    return [prefix + each for each in ("fence", "claims", "operations", "lanes", "refusals")]
+    resources = f"SELECT resource FROM {prefix}fence WHERE cluster IN ({clusters})"
+    tables = [prefix + each for each in ("claims", "operations", "lanes", "refusals", "fence")]
+    return {table: f"DELETE FROM {table} WHERE resource IN ({resources})" for table in tables}

@@ -3,8 +3,11 @@
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
+
+from fencepost.jepsen.cluster.local import free_peer_addresses
 
 from ...servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 
@@ -52,10 +55,37 @@ ROWS = """from django.db import connection
 (cursor := connection.cursor()).execute("SELECT operation_id FROM fencepost_outbox")
 print(cursor.fetchall())
 """
+NODE = """from django.contrib.auth.models import Group
+from django.db import connection
+from fencepost import Node
+import tests, time
+
+def has_rows(condition, cursor=connection.cursor()):
+    cursor.execute("SELECT 1 FROM fencepost_outbox WHERE " + condition)
+    return bool(cursor.fetchall())
+
+with Node.single({directory!r}, outbox=tests.outbox, address={address!r}, http=False):
+    tests.enqueue("first")
+    while not ({until}):
+        time.sleep(0.02)
+print("refused" if has_rows("error LIKE 'OPERATION_ID_REUSED%'") else "taken")
+"""
+CURSOR = """from django.core.management import call_command
+from django.db import connection
+cursor, fence = connection.cursor(), "fencepost_fence" if connection.vendor == "sqlite" else "fencepost.fence"
+"""
+ANOTHER_CLUSTER = CURSOR + """cursor.execute(f"INSERT INTO {fence} VALUES ('its', 'other', 1, 1, 'n1')")"""
+ANOTHER_TENANT = CURSOR + """cursor.execute("CREATE SCHEMA tenant CREATE TABLE fencepost_source (cluster text)")"""
+FLUSH = """
+call_command("flush", interactive=False)
+cursor.execute(f"SELECT resource FROM {fence}")
+print(cursor.fetchall())
+"""
+IN_A_FILE_AND_ON_A_SERVER = ["file", pytest.param("postgres", marks=pytest.mark.endure)]
 
 
-@pytest.mark.parametrize("kind", ["memory", "file", pytest.param("postgres", marks=pytest.mark.endure)])
-def test_each_test_runs_its_own_commands_and_none_of_the_development_database(tmp_path, request, kind):
+@pytest.fixture
+def manage(tmp_path, request, kind):
     url = request.getfixturevalue("postgres").url if kind == "postgres" else "sqlite:///app.db"
     (tmp_path / "settings.py").write_text(SETTINGS.format(test={"NAME": "other.db"} if kind == "file" else {}))
     (tmp_path / "tests.py").write_text(TESTS)
@@ -63,10 +93,48 @@ def test_each_test_runs_its_own_commands_and_none_of_the_development_database(tm
 
     def manage(*words, answer=""):
         command = [sys.executable, "-m", "django", *words]
-        return subprocess.check_output(command, cwd=tmp_path, env=environment, input=answer, text=True)
+        return subprocess.check_output(command, cwd=tmp_path, env=environment, input=answer, text=True, timeout=120)
 
     manage("migrate")
+    return manage
+
+
+@pytest.fixture
+def run_node(manage):
+    with ExitStack() as reserved:
+        address = free_peer_addresses(["node"], reserved=reserved)["node"]
+
+        def run(directory, until="Group.objects.exists() and not has_rows('true')"):
+            return manage("shell", "-c", NODE.format(directory=directory, address=address, until=until))
+
+        yield run
+
+
+@pytest.mark.parametrize("kind", ["memory", *IN_A_FILE_AND_ON_A_SERVER])
+def test_each_test_runs_its_own_commands_and_none_of_the_development_database(manage):
     manage("shell", "-c", "import tests; tests.enqueue('of development')")
     assert "Found 3 test" in manage("test", "--noinput")
     manage("flush", answer="no")
     assert "[('of development',)]" in manage("shell", "-c", ROWS)
+
+
+@pytest.mark.parametrize("kind", IN_A_FILE_AND_ON_A_SERVER)
+def test_after_a_flush_an_id_is_new_to_a_new_directory_and_refused_by_the_old_one(manage, run_node):
+    run_node("old")
+    manage("flush", "--noinput")
+    assert "refused" in run_node("old", until="not has_rows('error IS NULL')")
+    manage("flush", "--noinput")
+    assert "taken" in run_node("new")
+
+
+@pytest.mark.parametrize("kind", IN_A_FILE_AND_ON_A_SERVER)
+def test_flush_keeps_the_ledger_of_another_cluster(manage, run_node):
+    run_node("data")
+    assert "[('its',)]" in manage("shell", "-c", ANOTHER_CLUSTER + FLUSH)
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize("kind", ["postgres"])
+def test_flush_keeps_a_ledger_that_serves_the_schemas_of_several_tenants(manage, run_node):
+    run_node("data")
+    assert "[('db',)]" in manage("shell", "-c", ANOTHER_TENANT + FLUSH)

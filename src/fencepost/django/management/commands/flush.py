@@ -1,4 +1,7 @@
-"""Makes ``flush``, which Django also runs between tests, delete the commands along with the data that they are about.
+"""Makes ``flush``, which Django also runs between tests, leave fencepost's tables as in a new database.
+
+A flush gives out primary keys again, and with them operation ids. If the source's stamp or the ledger outlived it, new
+commands would pass for repeats, and silently do nothing.
 
 Django empties only the tables of models. Its signal ``post_migrate`` would not do: some tests suppress it, and some
 data migrations send it.
@@ -9,13 +12,20 @@ from typing import Any
 from django.core.management.commands import flush
 from django.db import connections
 
+from ....runtime.application.database.schema import forgetting
 from ....runtime.application.migrations import ROW_TABLES
+
+_SOURCE = "fencepost_source"
+_LEDGER_ON_POSTGRES = f"""SELECT 'fencepost.' || relname FROM pg_class WHERE relnamespace = to_regnamespace('fencepost')
+    AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'DELETE')
+    AND (SELECT count(*) FROM pg_tables WHERE tablename = '{_SOURCE}') = 1"""
+"""The ledger's tables, unless this role may not empty them, or they also protect the schemas of other tenants."""
 
 
 class Command(flush.Command):  # type: ignore[misc]  # Django has no types.
     def handle(self, **options: Any) -> None:
         connection = connections[options["database"]]
-        ours = [f"DELETE FROM {table}" for table in connection.introspection.table_names() if table in ROW_TABLES]
+        ours = _statements(connection)
         # Django calls this method once the user has confirmed, and runs all statements in one transaction.
         execute = connection.ops.execute_sql_flush
         connection.ops.execute_sql_flush = lambda statements: execute([*statements, *ours])
@@ -23,3 +33,17 @@ class Command(flush.Command):  # type: ignore[misc]  # Django has no types.
             super().handle(**options)
         finally:
             connection.ops.execute_sql_flush = execute
+
+
+def _statements(connection: Any) -> list[str]:
+    found = connection.introspection.table_names()
+    if _SOURCE not in found:
+        return []
+    if connection.vendor == "postgresql":
+        with connection.cursor() as cursor:
+            cursor.execute(_LEDGER_ON_POSTGRES)
+            found += [table for (table,) in cursor.fetchall()]
+    # The ledger needs the source's claim to find its owner, and a relay locks that claim before it locks rows.
+    statements = forgetting(connection.vendor, f"SELECT cluster FROM {_SOURCE}")
+    statements |= {table: f"DELETE FROM {table}" for table in (_SOURCE, *ROW_TABLES)}
+    return [statement for table, statement in statements.items() if table in found]
