@@ -82,7 +82,7 @@ class EffectsContext:
     cleared_ns: int = TIME_NS_MAX
     """A command with a later not-before time waits, because a source may hold an unread cancellation of it."""
     late_source: str = ""
-    """A source that has kept such commands waiting for longer than a read should take."""
+    """A source that has kept such commands waiting for longer than they wait by default."""
     step_down_reasons: dict[str, str] = field(default_factory=dict)
     """By resource: why another node should lead. The leader drains, and steps down if a reason is still here."""
     running_apart: Batch | None = None

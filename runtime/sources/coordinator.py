@@ -140,8 +140,9 @@ class SourceCoordinator(LoopObserver):
                 each.awaited_since = now
                 self.runtime.run(self.relay(name).wake, _ended)
             waited_ns = 0 if each.awaited_since is None else now - each.awaited_since
-            if waited_ns < WAIT_S * SECOND or self.sources[name].wait_for_cancellations:
-                cleared_ns, late = min(cleared_ns, read_ns), name if waited_ns > SECOND else late
+            is_late = waited_ns >= WAIT_S * SECOND  # Until then, a busy database is no reason for an alarm.
+            if not is_late or self.sources[name].wait_for_cancellations:
+                cleared_ns, late = min(cleared_ns, read_ns), name if is_late else late
         self._effects.clear_scheduled(cleared_ns, late)
 
     def stopped(self) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import time
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -20,11 +21,13 @@ from fencepost import (
     enqueue_cancel_async,
 )
 from fencepost.api.commands import CancelCommand, GetCommand
+from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.dispatch.authority import Authority
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.command_state import CommandState
+from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.runtime.sources import cancellations, coordinator
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.runtime.sources.submitter import BatchSubmitter, Outcome
@@ -157,6 +160,22 @@ async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop
         create("cancelled")
         await eventually_async(lambda: shop.charged == [3, 2])
         assert await states(shop, "cancelled") == ["cancelled"]
+
+
+@only_sqlite
+async def test_source_that_is_late_within_the_ordinary_wait_does_not_degrade_the_resource(shop, monkeypatch):
+    monkeypatch.setattr(coordinator, "WAIT_S", 3600)
+    other, _ = other_source(shop, WAITS)
+    async with shop.node(other):
+        with transaction(shop) as connection:
+            enqueue(connection, "cards", "charge", 1, id="scheduled", not_before=PAST)
+
+        async def after_two_seconds():
+            status = await shop.client.call("status", {})
+            health = status["resources"]["cards"]["health"]
+            return health if health and 0 < (health.get("oldest_ns") or 0) < time.time_ns() - 2 * 10**9 else None
+
+        assert ((await eventually_async(after_two_seconds))["state"], shop.charged) == ("ok", [])
 
 
 @only_sqlite
@@ -368,7 +387,7 @@ async def test_cancelled_command_in_doubt_is_not_retried_by_a_leader_that_cannot
 
 @only_sqlite
 async def test_cancellation_stays_in_the_table_if_the_log_cannot_record_it_for_a_command_in_doubt(shop, monkeypatch):
-    monkeypatch.setattr(cancellations, "CANCEL_IN_DOUBT_LEVEL", 99)
+    monkeypatch.setattr(FeatureLevels, "_first_entry_data", lambda _: level_entry(3))
     calls, may_answer = [], asyncio.Event()
     define = mail(calls, may_answer)
     async with shop.node(define=define):
