@@ -18,6 +18,7 @@ from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
 from .cancellations import Cancellations
 from .memory.exchange import Exchange
+from .pace import Pace
 from .rows import command_of, marked, notes_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
@@ -78,7 +79,8 @@ class Relay:
         self._skipped = Skipped()
         self.stop: Future[None] = Future()
         """Cancelling this future, on any thread, stops the relay."""
-        self._slowest_read_s = 0.0
+        self._passes, self._sweeps = Pace(3), Pace(10)
+        """A pass over the table costs as much as its slowest read."""
         self._unmarked: set[str] = set()
         """Lanes with a refused row whose error could not be stored."""
         self._undeleted: set[tuple[int, Hashable]] = set()
@@ -139,9 +141,10 @@ class Relay:
             # Starting again means scanning the rows that stay. That must not happen so often that it burdens the
             # database, or so early that no pass gets beyond those rows.
             stranded = self._stranded and not more
-            rested = time() >= resumed_at + max(RESUME_S, 3 * self._slowest_read_s)
+            rested = time() >= resumed_at + max(RESUME_S, self._passes.rest_s)
             if rested and (advanced or not more) and (stranded or self._skipped.paused or self._skipped.deferred):
-                resumed_at, self._slowest_read_s = time(), 0
+                resumed_at = time()
+                self._passes.begin()
                 if await self._on_node(self._submitter.resume, stranded):
                     self._rewind()
                     continue
@@ -153,7 +156,7 @@ class Relay:
         skipped = self._skipped = self._submitter.window.skipped
         started, read_ns = asyncio.get_running_loop().time(), self._submitter.now_ns()
         rows, more = await self._table.read(skipped._replace(paused=[*skipped.paused, *self._unmarked]))
-        self._slowest_read_s = max(self._slowest_read_s, asyncio.get_running_loop().time() - started)
+        self._passes.took_s = max(self._passes.took_s, asyncio.get_running_loop().time() - started)
         await self._deliver(rows, more, read_ns)
         if not rows:
             return 0, False, False
@@ -209,11 +212,12 @@ class Relay:
         """Delete the rows of cancelled commands once the log has them, and then their cancellations."""
         cancellations, time = self._cancellations, asyncio.get_running_loop().time
         names = await self._on_node(cancellations.to_sweep)
-        finished, requests, after, scan_s = set(names), list[Row](), FIRST_ID, 0.0
+        finished, requests, after = set(names), list[Row](), FIRST_ID
+        self._sweeps.begin()
         while True:
             started = time()
             rows = await self._table.rows_of(self._owner, names, after)
-            scan_s += time() - started
+            self._sweeps.took_s += time() - started
             if not rows:
                 break
             after = rows[-1].id
@@ -231,7 +235,7 @@ class Relay:
         finished = await self._on_node(cancellations.honoured, finished)
         finished -= await self._delete([row for row in requests if row.operation_id in finished])
         await self._on_node(cancellations.swept, finished)
-        self._sweep_at = time() + max(10 * scan_s, 0 if len(finished) == len(names) else SURVEY_S)
+        self._sweep_at = time() + max(self._sweeps.rest_s, 0 if len(finished) == len(names) else SURVEY_S)
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
 
     async def _delete(self, rows: list[Row]) -> set[str]:
@@ -281,7 +285,7 @@ class Relay:
 
     async def _survey(self) -> None:
         """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
-        time = asyncio.get_running_loop().time
+        time, pace = asyncio.get_running_loop().time, Pace(10)
         search_at = time() + SURVEY_S  # The other sources of this leader claim their tables meanwhile.
         while True:
             started, before, survey = time(), self.progress.survey, None
@@ -294,7 +298,9 @@ class Relay:
                     self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True
-            await asyncio.sleep(max(SURVEY_S, 10 * (time() - started) if survey else 0))
+            pace.begin()
+            pace.took_s = time() - started if survey else 0
+            await asyncio.sleep(max(SURVEY_S, pace.rest_s))
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await run_on(self._node_loop, work, *arguments)
