@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ....base.token import FencingToken
-from ....outbox.state.codec import CANCEL, EXPIRY
+from ....outbox.state.codec import CANCEL, EXPIRY, REDRIVE, Redrive, decode
 from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
@@ -98,7 +98,8 @@ class TimelyCancelWins(Property):
     """A command is never sent to its resource if its cancellation committed with its row, or before it was due. Nor
     does its deadline make it a dead letter, which a redrive would send.
 
-    Without ``keep_rows``, a restore loses a cancellation that was taken after the backup.
+    Without ``keep_rows``, a restore loses a cancellation that was taken after the backup. With it, the command may come
+    back in doubt, and an operator who has resolved it can override the cancellation by redriving it by its id.
     """
 
     name = "timely cancellation wins"
@@ -108,15 +109,20 @@ class TimelyCancelWins(Property):
         super().__init__(ledger)
         self._cancelled_at: dict[str, int] = {}
         self._lost: set[str] = set()
+        self._overridden: set[str] = set()
 
     def _must_win(self, operation_id: str) -> bool:
         database = self.ledger.world.database
-        return bool(database and database.cancelled.get(operation_id)) and operation_id not in self._lost
+        excused = operation_id in self._lost or operation_id in self._overridden
+        return bool(database and database.cancelled.get(operation_id)) and not excused
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
         for entry, changed in zip(entries, results, strict=True):
             for command in changed if is_outbox(entry, CANCEL) else ():
                 self._cancelled_at.setdefault(command.operation_id, entry.index)
+            redrive = decode(entry.data) if self.ledger.incarnation > 1 and is_outbox(entry, REDRIVE) else None
+            if isinstance(redrive, Redrive) and not redrive.unless_cancelled:
+                self._overridden |= {redrive.operation_id} & self._cancelled_at.keys()
             for command in changed if is_outbox(entry, EXPIRY) else ():
                 if self._must_win(command.operation_id):
                     raise self.broken(f"{command.operation_id!r} was cancelled in time, and expired at {entry.index}")
