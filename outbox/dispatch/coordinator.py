@@ -18,7 +18,7 @@ from ...raft.core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ...raft.ports import Clock, Randomness
 from ...raft.reports import Pause
 from ..capabilities import capabilities
-from ..resource import Resource, is_queryable
+from ..resource import Resource
 from ..state.backlog import Backlog
 from ..state.backlog_limits import Limits
 from ..state.changes import Changes
@@ -309,8 +309,8 @@ class EffectsCoordinator:
             return ""
         if command.not_before_ns > self._node_loop.cluster_time_ns():
             return "its not-before time has not been reached"
-        if command.state is CommandState.IN_DOUBT and not is_queryable(managed.resource):
-            return ""  # It waits for an operator, who needs no active resource to resolve it.
+        if command.state is CommandState.IN_DOUBT and not session.last_error:
+            return ""  # It waits for an operator or a query, and not for the activation that follows every election.
         if session.state is not ActivationState.ACTIVE:
             return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
         if session.dispatcher.queue.awaits_clearance(command):

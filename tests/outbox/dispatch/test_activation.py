@@ -312,7 +312,7 @@ def test_outage_before_a_command_is_sent_neither_fails_it_nor_puts_it_in_doubt(g
         assert command.attempt < 10
 
 
-def test_command_in_doubt_is_not_said_to_wait_for_an_activation_that_cannot_settle_it() -> None:
+def test_command_in_doubt_is_not_said_to_wait_for_an_ordinary_activation() -> None:
     def crash(*_):
         raise ConnectionResetError("no answer")
 
@@ -320,9 +320,9 @@ def test_command_in_doubt_is_not_said_to_wait_for_an_activation_that_cannot_sett
         leader = world.active_leader()
         world.submit(leader, "a")
         world.until(lambda: "a" in leader.machine.commands and leader.record("a").state is CommandState.IN_DOUBT)
-        world.specs[0].store.down = True
+        leader.resource.hang_claims = True
         world.reelect(leader)
         world.submit(leader, "b")
         world.advance(0.5)
         reasons = [world.reply(leader, "command.get", id=each)["waiting_reason"] for each in "ab"]
-        assert reasons == ["", "resource 'ledger' is fencing: resource 'ledger' is down"]
+        assert reasons == ["", "resource 'ledger' is fencing"]
