@@ -138,7 +138,7 @@ def _last_run(command: CommandRecord) -> tuple[int, list[int]]:
     start = next((at + 1 for at in reversed(range(len(rows) - 1)) if rows[at].state in AT_REST), 0)
     attempts = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == CommandState.DISPATCHED}
     times = sorted(attempts.values())
-    # A long history loses its oldest rows, except the submission. The time must not move forward with them.
-    if times and not start and min(attempts) > 1:
-        times[0] = rows[0].time_ns
+    # A long history loses its oldest rows, except the submission. The first attempts must not move forward with them.
+    if len(times) >= KEEPS_FAILING_FROM and not start and min(attempts) > 1:
+        times[:KEEPS_FAILING_FROM] = [rows[0].time_ns] * KEEPS_FAILING_FROM
     return rows[start].time_ns, times

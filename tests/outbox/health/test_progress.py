@@ -303,6 +303,17 @@ def test_wait_behind_a_backlog_does_not_count_against_the_third_attempt():
         assert shop.stalled() == ["bad"]
 
 
+def test_command_that_fails_more_often_than_its_history_holds_stays_stalled_while_others_end():
+    with Shop(Retryable("503"), backoff_ns=S // 10) as shop:
+        leader = shop.active_leader()
+        shop.order("bad")
+        for second in range(STALL_S + 3):
+            shop.schedule(f"good-{second}", 0.3)
+            shop.advance(1)
+        assert leader.record("bad").attempt > len(leader.record("bad").history)
+        assert shop.stalled() == ["bad"]
+
+
 def test_rate_that_is_slower_than_the_limit_raises_no_alarm():
     with Shop(interval_ns=(STALL_S + 3) * S) as shop:
         shop.active_leader()
