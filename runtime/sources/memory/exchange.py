@@ -77,7 +77,10 @@ class Exchange:
             if restored:  # A stamp of this incarnation keeps later comparisons from counting the kept rows as lost.
                 # Below feature level 5 the log can issue none. One without a history says that it lacks nothing.
                 blank = Stamp(incarnation=owner.incarnation) if agrees else None
-                await self.settle(table, [], [], await self.issue(table, 0) or blank)
+                stamp = await self.issue(table, 0) or blank
+                await self.settle(table, [], [], stamp)
+                if stamp and table.stamp and table.stamp.incarnation != stamp.incarnation:
+                    raise TableChanged  # The application held SQLite's write lock.
         except (TableChanged, NotLeader):  # Neither says that the source is unavailable.
             raise
         except Exception:

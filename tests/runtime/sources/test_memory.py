@@ -325,7 +325,13 @@ async def test_restore_that_lacks_nothing_is_quiet(shop):
 
 
 @only_sqlite
-async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows_are_read(shop, monkeypatch):
+@pytest.mark.parametrize("locked", [False, True])
+async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows_are_read(shop, monkeypatch, locked):
+    settle, failures = SqliteTable.settle, [1] * locked
+
+    async def unless_locked(table, *arguments, **options):
+        return set() if failures and failures.pop() else await settle(table, *arguments, **options)
+
     with monkeypatch.context() as patch:
         patch.setattr(FeatureLevels, "_first_entry_data", lambda _: level_entry(4))
         async with shop.node(KEEP):
@@ -335,6 +341,7 @@ async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows
             await eventually_async(lambda: shop.execute("SELECT history FROM fencepost_source").fetchone()[0])
             await take(shop, "kept", not_before=LATER)
     await restore(shop)
+    monkeypatch.setattr(SqliteTable, "settle", unless_locked)
     async with shop.node(KEEP):
         await reaches(shop, "kept", "committed")
         await take(shop, "b")
