@@ -18,6 +18,16 @@ class Waiting(NamedTuple):
     since_ns: int
 
 
+class Hold(NamedTuple):
+    """Why a relay leaves the due rows of a resource in the table."""
+
+    reason: str
+    full: str
+    """The resource that lacks room: that of the rows, or that of their follow-ups."""
+    relayed_ns: int
+    """When the relay last took a row of their resource, or else when it started."""
+
+
 @dataclass(slots=True, kw_only=True)
 class CallFacts:
     """The outcomes of a resource's recent calls."""
@@ -82,10 +92,7 @@ class SourceFacts:
     counted: bool = True
     """Whether this leader has counted the table's rows."""
     failure: Cause | None = None
-    holding: Mapping[str, str] = field(default_factory=dict)
-    """Why the relay leaves due rows in the table, by resource."""
-    relayed_ns: int = 0
-    """When the relay last took a row, or else when it started."""
+    holding: Sequence[Hold] = ()
     refused: int = 0
     first_refused: tuple[int, str] | None = None
     """The id and the error of the oldest refused row."""

@@ -17,7 +17,7 @@ from ...base.values import suggested
 from ..state.follow_ups import origin_of
 from ..state.record import CommandRecord
 from ..status import Finding, Severity
-from .facts import DispatchFacts, Facts, ResourceFacts, SourceFacts, Waiting
+from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
 
 DEGRADED_SHARE = 0.05
 """A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
@@ -177,8 +177,8 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
     elif not source.counted:
         yield found(Severity.NOTICE, "starting", "its rows have not been counted yet")
     if source.holding:
-        stuck = next((each for each in source.holding if not _makes_room(each, source, facts)), "")
-        message = f"due rows wait in the table, because {source.holding[stuck or next(iter(source.holding))]}"
+        stuck = next((each for each in source.holding if not _makes_room(each, facts)), None)
+        message = f"due rows wait in the table, because {(stuck or source.holding[0]).reason}"
         remedy = "find out why they do not finish:  fencepost command list --state committed" if stuck else ""
         yield found(Severity.DEGRADED if stuck else Severity.NOTICE, "held-rows", message, remedy)
     if source.first_refused:
@@ -194,13 +194,13 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
         yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
 
 
-def _makes_room(name: str, source: SourceFacts, facts: Facts) -> bool:
+def _makes_room(hold: Hold, facts: Facts) -> bool:
     """Rows that wait for a resource are the end of its backlog, and so are as healthy as the resource is."""
-    resource = facts.resources.get(name)
+    name, resource = hold.full, facts.resources.get(hold.full)
     if resource is None or resource.dispatch is None or _stalled(resource, facts) or any(_of_resource(name, resource)):
         return False
     # A fast resource runs out of commands between two reads of the table.
-    return resource.dispatch.due > resource.in_doubt or facts.now_ns < source.relayed_ns + REFILL_NS
+    return resource.dispatch.due > resource.in_doubt or facts.now_ns < hold.relayed_ns + REFILL_NS
 
 
 def _named(command: CommandRecord) -> str:

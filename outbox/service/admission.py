@@ -87,7 +87,7 @@ class Admission:
             reason = stopped.get((resource, command.lane)) if stopped else None
             if not reason and self._state.on_end:
                 effect = (resource, command.effect)
-                reason = targets[effect] = targets[effect] if effect in targets else self._full_target(effect)
+                reason = targets[effect] = targets[effect] if effect in targets else self._target_reason(effect)
             if not reason and room.taken < room.commands and room.taken_bytes < room.payload_bytes:
                 room.taken += 1
                 room.taken_bytes += len(command.payload)
@@ -120,8 +120,8 @@ class Admission:
             self._proposed[pool] += sign * room.taken
             self._proposed_bytes[pool] += sign * room.taken_bytes
 
-    def _full_target(self, effect: tuple[str, str]) -> str:
-        """The reason to refuse this effect if its follow-ups go to a resource that is at its backlog limit, else "".
+    def full_target(self, effect: tuple[str, str]) -> str:
+        """The resource that gets follow-ups of this effect and is at its backlog limit, or "" if there is none.
 
         Follow-ups are never refused, so the commands that would cause them are refused instead.
         """
@@ -129,10 +129,17 @@ class Admission:
             if (on_end := self._state.on_end.get(effect)) is None:
                 break
             effect = (on_end.resource, on_end.effect)
-            room = self._room(on_end.resource if self._limits(on_end.resource) else UNDEFINED, False)
+            room = self._due_room(on_end.resource)
             if room.commands <= 0 or room.payload_bytes <= 0:
-                return f"its follow-up has no room: {self._reason(on_end.resource, False, room)}"
+                return on_end.resource
         return ""
+
+    def _target_reason(self, effect: tuple[str, str]) -> str:
+        name = self.full_target(effect)
+        return name and f"its follow-up has no room: {self._reason(name, False, self._due_room(name))}"
+
+    def _due_room(self, name: str) -> _Room:
+        return self._room(name if self._limits(name) else UNDEFINED, False)
 
     def _undefined(self) -> list[str]:
         return [name for name, pending in self._state.pending.items() if pending and not self._limits(name)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...base.units import SECOND
 from ...outbox.dispatch.health import HealthTracker
-from ...outbox.health.facts import SourceFacts
+from ...outbox.health.facts import Hold, SourceFacts
 from ...outbox.status import Cause, Health
 from .memory.exchange import Exchange
 from .relay import Progress
@@ -25,7 +25,7 @@ class SourceHealth:
         self._survey: Survey | None = None
         self._read_ns = self._surveyed_ns = self._first_row_ns = now_ns
         """When the table was last read, when it was last counted, and when its first ready row last changed."""
-        self._started_ns = self._relayed_ns = now_ns
+        self._started_ns = now_ns
 
     def facts(self, now_ns: int) -> SourceFacts:
         progress, survey = self._progress, self._progress.survey
@@ -36,10 +36,11 @@ class SourceHealth:
         facts = SourceFacts(
             counted=survey is not None and progress.state != "waiting",
             failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
-            holding=holding,
-            relayed_ns=self._relayed_ns,
-            # Rows that are held back wait for a resource, whose own progress is measured.
-            waiting_since_ns=None if holding or is_starting else self._waiting_since_ns(survey),
+            holding=[
+                Hold(pause.reason, pause.full, progress.relayed_ns.get(key.partition("\n")[0], self._started_ns))
+                for key, pause in holding.items()
+            ],
+            waiting_since_ns=None if is_starting else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
         )
         if self._exchange:
@@ -60,8 +61,6 @@ class SourceHealth:
             self.tracker.note_error(*progress.failure, now_ns)
         if reads:
             self._read_ns = now_ns
-        if relayed:
-            self._relayed_ns = now_ns
         if survey is not None and survey is not self._survey:
             if self._survey is None or survey.first_ready != self._survey.first_ready:
                 self._first_row_ns = now_ns
@@ -73,6 +72,8 @@ class SourceHealth:
             return max(self._read_ns, self._surveyed_ns)
         if survey.scheduled and self._progress.reads:
             return self._read_ns  # The due rows may be behind scheduled ones of their lanes.
+        if self._progress.holding:
+            return self._first_row_ns  # The oldest row may be held back. Its resource's own progress is measured.
         if self._progress.relayed and self._surveyed_ns < self._first_row_ns + FIRST_ROW_NS:
             return self._first_row_ns
         return self._surveyed_ns - int(survey.oldest_s * SECOND)

@@ -23,6 +23,7 @@ from .rows import command_of, marked, notes_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
 from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
+from .window import Pause
 
 T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
@@ -49,8 +50,10 @@ class Progress:
     """The number of refused rows plus the number of failed reads."""
     survey: Survey | None = None
     unread_tables: Sequence[str] = ()
-    holding: Mapping[str, str] = field(default_factory=dict)
-    """Why due rows are left in the table, by resource."""
+    holding: Mapping[str, Pause] = field(default_factory=dict)
+    """Why due rows are left in the table, by resource or :func:`~.table.qualified` lane."""
+    relayed_ns: dict[str, int] = field(default_factory=dict)
+    """When a row was last taken, by resource."""
 
 
 class Relay:
@@ -136,7 +139,7 @@ class Relay:
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source_active", source=self._name)
             if window.paused or not more:  # A pause that has ended may begin again later in this pass.
-                self.progress.holding = {key.partition("\n")[0]: why for key, (_, why) in window.paused.copy().items()}
+                self.progress.holding = window.paused.copy()
             empty_reads = 0 if found else empty_reads + 1
             # Starting again means scanning the rows that stay. That must not happen so often that it burdens the
             # database, or so early that no pass gets beyond those rows.
@@ -173,6 +176,7 @@ class Relay:
             await self.exchange.tend(self._table)
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)
+        self.progress.relayed_ns |= dict.fromkeys((row.resource for row in outcome.committed), self._submitter.now_ns())
         self.progress.errors += len(outcome.refused)
         self._undeleted.update(row[:2] for row in outcome.committed)
         done, time = [row for row in rows if row[:2] in self._undeleted], asyncio.get_running_loop().time
@@ -289,8 +293,12 @@ class Relay:
         search_at = time() + SURVEY_S  # The other sources of this leader claim their tables meanwhile.
         while True:
             started, before, survey = time(), self.progress.survey, None
+            # A pause may end and begin again in every pass. Its rows are not ready in between.
+            skipped = self._skipped._replace(
+                paused=list(dict.fromkeys([*self._skipped.paused, *self.progress.holding]))
+            )
             with suppress(Exception):  # The relay's main loop reports outages. This task only has to survive them.
-                survey = await self._survey_table.survey(self._skipped, self._submitter.now_ns())
+                survey = await self._survey_table.survey(skipped, self._submitter.now_ns())
             self.progress.survey = survey
             if survey and time() >= search_at:
                 search_at = time() + UNREAD_SEARCH_S

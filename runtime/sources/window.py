@@ -10,6 +10,7 @@ each lane starts with a small limit that grows as the lane finishes commands, as
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from ...base.units import SECOND
 from ...outbox.service.admission import Admission
@@ -29,13 +30,21 @@ _GROWTH = 16
 _REFILL_NS = 3 * SECOND
 
 
+class Pause(NamedTuple):
+    load: int
+    """The load when the pause began."""
+    reason: str
+    full: str
+    """The resource that lacks room."""
+
+
 class Window:
     """Runs on the node's loop."""
 
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
-        self.paused: dict[str, tuple[int, str]] = {}
-        """The load at the time of a pause, and its reason, by resource or :func:`~.table.qualified` lane."""
+        self.paused: dict[str, Pause] = {}
+        """By resource or :func:`~.table.qualified` lane."""
         self._deferred: dict[str, int] = {}
         """The resources whose scheduled rows are skipped, if they are due after this time."""
         self._grown: dict[str, int] = {}
@@ -61,9 +70,10 @@ class Window:
         total, own = loads.get(resource) or self._load(resource), loads.get(lane) or self._load(lane)
         crowded = total >= RESOURCE_COMMANDS_MAX // 2
         if total >= RESOURCE_COMMANDS_MAX:
-            self.paused[resource] = total, f"resource {resource!r} has too many unfinished commands"
+            self.paused[resource] = Pause(total, f"resource {resource!r} has too many unfinished commands", resource)
         elif lane and own >= (self._grown.get(lane, LANE_COMMANDS_FIRST) if crowded else LANE_COMMANDS_MAX):
-            self.paused[lane] = own, f"lane {command.lane!r} of resource {resource!r} has too many unfinished commands"
+            reason = f"lane {command.lane!r} of resource {resource!r} has too many unfinished commands"
+            self.paused[lane] = Pause(own, reason, resource)
         else:
             load = load_of(len(command.payload))
             loads[resource], loads[lane] = total + load, own + load
@@ -85,7 +95,8 @@ class Window:
             horizon_ns = now_ns + LOOKAHEAD_NS if command.not_before_ns > now_ns + LOOKAHEAD_NS else now_ns
             self._deferred[resource] = min(horizon_ns, self._deferred.get(resource, horizon_ns))
         elif resource not in self.paused:
-            self.paused[resource] = self._load(resource), reason
+            full = self._admission.full_target((resource, command.effect)) or resource
+            self.paused[resource] = Pause(self._load(resource), reason, full)
 
     def resume(self, now_ns: int, *, anyway: bool) -> bool:
         """End the pauses whose load has halved. Returns whether reading must start again at the first row."""
@@ -94,7 +105,7 @@ class Window:
             self._refill_at_ns = now_ns + _REFILL_NS
         if len(self._grown) > RESOURCE_COMMANDS_MAX:
             self._grown.clear()
-        for key, (before, _) in list(self.paused.items()):
+        for key, (before, *_) in list(self.paused.items()):
             load = self._load(key)
             if load <= before // 2 or (refill and "\n" not in key and load < RESOURCE_COMMANDS_MAX):
                 self._grown[key], anyway = min(before * _GROWTH, LANE_COMMANDS_MAX), True

@@ -1,15 +1,18 @@
 """How an application with ``Node.single`` learns that work does not get done."""
 
 import asyncio
+import itertools
 import logging
 import sqlite3
 import threading
+import time
 from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
 
 from fencepost import EffectContext, Ending, Node, Outbox, Retry
+from fencepost.base.units import SECOND
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.health import findings
 from fencepost.runtime.config.cluster_files import client_address
@@ -87,21 +90,55 @@ def test_rows_that_wait_for_a_rate_or_a_pause_raise_no_alarm(shop):
         assert shop.cli("check", "health", "--strict", "--allow", "paused").exit_code == 0
 
 
-def test_rows_that_wait_because_doubt_fills_their_resource_fail_the_plain_check(shop, monkeypatch):
+def test_rows_that_wait_for_room_for_their_follow_ups_are_judged_by_that_resource(shop, monkeypatch):
     monkeypatch.setattr(findings, "REFILL_NS", 0)
+    shop.outbox.handlers("mail", guarantee="keyed", max_pending=1)
+
+    @shop.outbox.effect(resource="mail")
+    def tell(context: EffectContext, ending: Ending[int, None]) -> None:
+        pass
+
+    @shop.outbox.effect(resource="bank", on_end=tell)
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single(stall_after_s=2):
+        assert shop.cli("resource", "pause", "mail").exit_code == 0
+        shop.order(pay, 0)
+        eventually(lambda: "tell" in shop.cli("command", "list", "--resource", "mail", "-o", "json").stdout)
+        for number in range(1, 100):
+            shop.order(pay, number)
+        eventually(lambda: "follow-up has no room" in shop.cli("status").stdout)
+        until = time.monotonic() + 4
+        while time.monotonic() < until:
+            assert shop.cli("check", "health", "--strict", "--allow", "paused").exit_code == 0
+
+
+def test_rows_that_wait_because_doubt_fills_their_resource_fail_the_plain_check(shop, monkeypatch):
+    monkeypatch.setattr(findings, "REFILL_NS", 2 * SECOND)
     shop.outbox.handlers("mail", guarantee="naked", allow_duplicates=True, max_pending=1)
 
     @shop.outbox.effect(resource="mail")
     def send(context: EffectContext, order: int) -> None:
         raise OSError("reset")
 
+    @shop.outbox.effect(resource="bank")
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    def fails_while_other_rows_flow():
+        shop.order(pay, number := next(orders))
+        eventually(lambda: "succeeded" in shop.cli("command", "show", f"order-{number}").stdout)
+        return shop.cli("check", "health").exit_code == 8
+
+    orders = itertools.count(2)
     with shop.single():
         for number in range(2):
             shop.order(send, number)
         eventually(lambda: "in-doubt" in shop.causes())
     with shop.single():  # The new leader has seen no failed call.
         eventually(lambda: shop.causes() == ["held-rows", "in-doubt"])
-        assert shop.cli("check", "health").exit_code == 8
+        eventually(lambda: all(fails_while_other_rows_flow() for _ in range(5)))
 
 
 def test_dead_follow_up_is_logged_with_its_exception_and_fails_the_strict_check(shop, caplog):

@@ -8,6 +8,7 @@ from fencepost.runtime.sources import relay
 from fencepost.runtime.sources.health import FIRST_READ_NS, SourceHealth
 from fencepost.runtime.sources.postgres import SCHEMA
 from fencepost.runtime.sources.table import Owner, Survey
+from fencepost.runtime.sources.window import Pause
 
 from ...waiting import eventually_async
 from .support import only_postgres
@@ -38,6 +39,17 @@ def test_source_is_stalled_only_if_its_rows_do_not_advance(survey, working, stal
         facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S)})
         stalled += [second for each in assess(facts) if each.cause == "stalled"]
     assert stalled == list(range(stalled_from_s or 30, 30))
+
+
+@pytest.mark.parametrize(("first_ready", "stalled_from_s"), [(7, 21), (None, 30)])
+def test_held_rows_are_no_stall_and_hide_none(first_ready, stalled_from_s):
+    progress = relay.Progress("active", holding={"mail": Pause(2, "it is full", "mail")})
+    health, stalled = SourceHealth("app", progress, 0), []
+    for second in range(1, 30):
+        progress.survey, progress.reads = old_rows(first_ready), second
+        facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S)})
+        stalled += [second for each in assess(facts) if each.cause == "stalled"]
+    assert stalled == list(range(stalled_from_s, 30))
 
 
 def test_old_rows_are_no_stall_while_a_new_leader_makes_its_first_read():
