@@ -18,9 +18,10 @@ from fencepost import Permanent, Retryable, StaleLeader
 from fencepost.base.mailbox import Mailbox
 from fencepost.outbox import failures
 from fencepost.outbox.resource import AttemptStatus, Guarantee
+from fencepost.resources.common.outcomes import RESULT_BYTES_MAX
 from fencepost.resources.python.call import Call
 from fencepost.resources.python.endings import Interrupted, NotStarted, Phase, outcome_of
-from fencepost.resources.python.handler import HandlerRecord
+from fencepost.resources.python.handler import HandlerRecord, is_async
 
 from ...waiting import eventually_async
 from ..subjects import token
@@ -218,9 +219,38 @@ async def test_cancelled_caller_waits_for_its_handler_to_clean_up(open_python, a
 
 
 def test_outcome_keeps_the_pause_and_the_finality():
-    errors = Retryable(after_s=2), Permanent("x"), Permanent("x", final=True)
+    class Own(Retryable):
+        def __init__(self):
+            pass
+
+    errors = Retryable(after_s=2), Own(), Permanent("x"), Permanent("x", final=True)
     outcomes = [outcome_of(Phase.RUNNING, each, Guarantee.KEYED) for each in errors]
-    assert [(each.pause_ns, each.final) for each in outcomes] == [(2 * 10**9, False), (0, False), (0, True)]
+    assert [each.pause_ns for each in outcomes] == [2 * 10**9, 0, 0, 0]
+    assert [each.final for each in outcomes] == [False, False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("result", "events"),
+    [
+        pytest.param("x" * (RESULT_BYTES_MAX - 2), [], id="at the limit"),
+        pytest.param("x" * (RESULT_BYTES_MAX - 1), ["result_too_large"], id="too large"),
+        pytest.param(object(), ["result_not_json"], id="not JSON"),
+    ],
+)
+async def test_result_is_stored_or_the_log_says_why_not(open_python, result, events):
+    resource = await open_python(lambda *_: result)
+    with capture_logs() as logs:
+        outcome = await run(resource)
+    assert [each["event"] for each in logs] == events
+    assert (outcome.status, len(outcome.result) == RESULT_BYTES_MAX) == (AttemptStatus.SUCCEEDED, not events)
+
+
+def test_only_async_functions_and_objects_run_on_the_loop():
+    class Handler:
+        async def __call__(self):
+            pass
+
+    assert [is_async(each) for each in (Handler(), Handler.__call__, Handler, print)] == [True, True, False, False]
 
 
 @pytest.mark.parametrize(("error", "events"), [(None, []), (Retryable, []), (OSError, ["handler raised"])])
