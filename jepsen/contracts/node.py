@@ -204,6 +204,8 @@ class Node:
                 around=around,
                 log=_SILENCE,
             )
+            # A node heeds only a fenced handler's refusals. We need those of any, to find a stronger guarantee.
+            resource._runner._guarantee = Guarantee.FENCED
         self._resource = resource
         await resource.open()
 
