@@ -9,6 +9,7 @@ from typing import Any
 from ...base.settings import DURATION, SQL, choice, count, format_duration, setting
 from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
+from ..common.registration import Finding
 from ..common.server_url import is_malformed
 from ..common.shared_settings import ServerSettings, less_than_a_batch
 from ..common.tls import TlsSettings
@@ -58,6 +59,12 @@ class Settings(TlsSettings, ServerSettings):
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
         return PostgresResource(self, cluster_id, environment)
+
+    def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:
+        yield from super().check(environment)
+        if is_malformed(url := environment.get(self.url_env, "")) and not is_malformed(standardised(url)):
+            text = "its password is read up to the @, but other programs may need it percent-encoded (# as %23)"
+            yield Finding("url_env", text, warning=True)
 
     def standard_url(self, url: str) -> str:
         return standardised(url)

@@ -172,6 +172,13 @@ def test_a_password_that_no_framework_could_read_is_explained_and_not_shown(pass
     assert "hunter" not in "".join(traceback.format_exception(caught.value))
 
 
+@pytest.mark.parametrize(("password", "warnings"), [("hunter#2", 1), ("hunter%232", 0)])
+def test_check_config_says_how_it_reads_a_password_that_is_not_encoded(password, warnings):
+    found = list(Settings(name="db", url_env="URL").check({"URL": f"postgresql://shop:{password}@127.0.0.1/shop"}))
+    assert [(each.warning, each.unusable) for each in found if "%23" in each.text] == [(True, False)] * warnings
+    assert "hunter" not in str(found)
+
+
 def test_valid_urls_are_accepted():
     tails = ["u:p%23:x@[::1]:5432/d", "a:1,b:2/d?user=me@corp.example", "/d?host=/run/pg", "u@%2Frun%2Fpg/d", "h:1/a@b"]
     urls = [*(f"postgresql://{tail}" for tail in tails), "redis://:p@ss@h:1/0", "unix://u:p@/run/redis.sock"]
