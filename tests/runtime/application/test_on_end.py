@@ -109,7 +109,7 @@ async def test_follow_ups_of_a_lane_wait_for_a_corrected_result_and_name_a_dropp
                 await eventually_async(look, what=f"{name} is {state}")
 
             for plan in ("gold", "free"):
-                await outbox.submit(change, plan, id=plan, lane="ada")
+                await (await outbox.submit(change, plan, id=plan, lane="ada")).committed()
             await reaches("gold", "in-doubt")
             await client.resolve("gold", "done", note="looked", result="7")
             [link] = (await client.get("gold")).follow_ups
