@@ -90,6 +90,23 @@ def test_rows_that_wait_for_a_rate_or_a_pause_raise_no_alarm(shop):
         assert shop.cli("check", "health", "--strict", "--allow", "paused").exit_code == 0
 
 
+def test_rows_that_a_fast_resource_takes_one_by_one_raise_no_alarm(shop):
+    shop.outbox.handlers("mail", guarantee="keyed", max_pending=1)
+
+    @shop.outbox.effect(resource="mail")
+    def send(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single():
+        for number in range(200):
+            shop.order(send, number)
+        until = time.monotonic() + findings.REFILL_NS / SECOND + 2
+        while time.monotonic() < until:
+            assert shop.cli("check", "health", "--strict").exit_code == 0
+        with closing(shop.connect()) as database:
+            assert 0 < database.execute("SELECT count(*) FROM fencepost_outbox").fetchone()[0] < 200
+
+
 def test_rows_that_wait_for_room_for_their_follow_ups_are_judged_by_that_resource(shop, monkeypatch):
     monkeypatch.setattr(findings, "REFILL_NS", 0)
     shop.outbox.handlers("mail", guarantee="keyed", max_pending=1)
