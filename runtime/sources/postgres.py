@@ -368,7 +368,7 @@ class PostgresTable:
         if self._notify and session.direct and self._idle is not session:
             delay_s = min(delay_s, _UNNOTIFIED_POLL_S)
             if self._quiet_reads >= _IDLE_AFTER_READS and await self._connection.fetch(_BECOME_IDLE):
-                await session.driver.add_listener("fencepost_outbox", self.wake)
+                await self._connection.listen(session, "fencepost_outbox", self.wake)
                 self._idle = session
                 return  # Read once more, since rows may have been committed before listening began.
         with suppress(TimeoutError):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from ...resources.postgres.connection import PostgresConnection, Session
@@ -32,14 +33,24 @@ class SourceConnection(PostgresConnection):
         """Execute a statement as a transaction, in one round trip if possible."""
         session = await self.open()
         if session.direct and not self._read_only_role:
-            try:
+            with self._outside_transaction():
                 return await session.fetch(sql, *parameters)
-            except Exception as error:
-                self._direct &= sqlstate(error) != STATEMENT_GONE
-                self.drop()
-                raise self.unavailable(error, "fails") from error
         async with self.transaction() as session:
             return await session.fetch(sql, *parameters)
+
+    async def listen(self, session: Session, channel: str, notified: Callable[..., None]) -> None:
+        with self._outside_transaction():
+            await session.driver.add_listener(channel, notified)
+
+    @contextmanager
+    def _outside_transaction(self) -> Iterator[None]:
+        """Treat a failure as :meth:`transaction` does: drop the connection, and name the server in the error."""
+        try:
+            yield
+        except Exception as error:
+            self._direct &= sqlstate(error) != STATEMENT_GONE
+            self.drop()
+            raise self.unavailable(error, "fails") from error
 
     async def text_format(self) -> str:
         """The format string that selects a column as text.

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.base.errors import StaleLeader, WrongCluster
+from fencepost.base.errors import ResourceUnavailable, StaleLeader, WrongCluster
 from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, Skipped, qualified
 
 from .support import only_postgres, only_sqlite
@@ -192,6 +192,14 @@ async def test_writers_notify_only_an_idle_relay(shop, table, paused):
         await table.wait(100)
     shop.insert(3)
     assert len(notifications) == 1
+
+
+@only_postgres
+async def test_connection_that_breaks_as_the_relay_starts_to_listen_is_reported_with_its_server(postgres, shop, table):
+    session = await table._connection.open()
+    shop.execute(f"SELECT pg_terminate_backend({session.driver.get_server_pid()}, 30000)")
+    with pytest.raises(ResourceUnavailable, match=f"{postgres.port}/postgres fails"):
+        await table._connection.listen(session, "fencepost_outbox", table.wake)
 
 
 @only_postgres
