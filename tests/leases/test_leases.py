@@ -186,6 +186,18 @@ def test_retried_request_gets_the_same_grant_with_a_full_ttl(world):
     assert scope["expires_in_s"] > worker.leader.expires_in_s > 9
 
 
+def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_than_a_first_attempt(world):
+    process = HolderProcess(world, "h")
+    process.reply_delay_ns = 4 * SECOND
+    calls = calls_of(process)
+    worker = Worker(world, process=process, ttl_s=600)
+    world.run_for(12 * SECOND)
+    result(world, process.spawn(worker.leader.save(b"kept")))
+    worker.finish.set()
+    world.run_for(30 * SECOND)
+    assert [calls.count(f"lease.{name}") for name in ("grant", "checkpoint", "revoke")] == [2, 2, 2]
+
+
 def test_a_contender_that_gives_up_leaves_the_queue(world):
     Worker(world, "holder")
     impatient, cancelled = Worker(world, "a", timeout_s=1), Worker(world, "b", settle=False)

@@ -28,7 +28,8 @@ from .requests import closed_error
 _LOG = get_logger("fencepost.client")
 
 ATTEMPT_S = 3.0
-"""An unanswered call is repeated after this long. The renewal of a short lease is repeated sooner."""
+"""An unanswered call is first repeated after this long. The renewal of a short lease is repeated sooner."""
+ATTEMPT_MAX_S = 24.0
 RELEASE_NS = 3_000_000_000
 """How long a holder waits for the leader to confirm a release. After that, the release continues in the background."""
 WITHDRAW_S = 0.5
@@ -73,6 +74,8 @@ class Session:
         self._leases: dict[int, Lease] = {}
         self._held: dict[str, Lease] = {}
         self._warned = False
+        self._unanswered_s: dict[str, float] = {}
+        """By method, how long the latest attempt waited in vain."""
         self._grants = _CallQueue(self._grant, 1.0)
         self._keep_alives = _CallQueue(self._keep_alive, 0.1)
         self._revokes = _CallQueue(self._revoke, 0.2)
@@ -116,11 +119,20 @@ class Session:
             task.cancel()
         return list(self._tasks)
 
-    async def ask(self, request: Request[R], timeout_s: float = ATTEMPT_S) -> R:
+    async def ask(self, request: Request[R], timeout_s: float | None = None) -> R:
+        """Make one attempt. Without ``timeout_s``, it waits twice as long if the one before it went unanswered.
+
+        Each attempt at a grant, release or checkpoint appends to the log. With a fixed timeout, none would succeed once
+        a commit takes longer than that, and the attempts themselves could keep commits so slow. A node that
+        has gone silent does not cost the longer wait, because the channel drops its connection.
+        """
+        method = request.method.name
+        timeout_s = timeout_s or min(2 * self._unanswered_s.pop(method, ATTEMPT_S / 2), ATTEMPT_MAX_S)
         try:
             async with asyncio.timeout(timeout_s):
-                return request.parse_reply(await self.channel.call(request.method.name, to_wire(request)))
+                return request.parse_reply(await self.channel.call(method, to_wire(request)))
         except TimeoutError as error:
+            self._unanswered_s[method] = timeout_s
             raise NoLeader(f"no leader answered within {timeout_s:.2g} s", next_step="fencepost status") from error
 
     # -- call queues --------------------------------------------------------------------------------

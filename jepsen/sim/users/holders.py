@@ -9,11 +9,12 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from ....base.errors import FencepostError, NoEndpoint
+from ....base.errors import FencepostError, NoEndpoint, NoLeader
 from ....transport.backoff import SystemRandomness
 from ....transport.client.api import TTL_S
 from ....transport.client.holder import Campaign
 from ....transport.client.lease import lease_options
+from ....transport.client.search import SILENT_SWEEPS, SWEEP_S
 from ....transport.client.session import Session
 from ..clock import SimClock
 from ..node import CLUSTER_ID, SimNode
@@ -115,7 +116,11 @@ class HolderProcess:
                 raise NoEndpoint("no node says that it leads")
             self._node = self.random.choice(leaders)
         node, future = self._node, self.process.loop.create_future()
-        if node.name not in self.world.clients_cut:
+        if node.name in self.world.clients_cut:
+            # The real client pings a link on which a call is pending, and drops it if it stays silent.
+            silent = NoLeader(f"lost the connection to {node.name}")
+            self.process.loop.call_later(SWEEP_S * SILENT_SWEEPS, lambda: future.done() or future.set_exception(silent))
+        else:
             exchange = Exchange(self, node, method, _over_the_wire(parameters), future)
             node.process.at_death(exchange.reset)
             node.process.loop.call_after_ns(self.latency_ns(), exchange.arrive)
