@@ -41,6 +41,9 @@ def _lose_volumes(stage: Stage, pick: int) -> None:
             world.kill(name)
     for name in wiped:
         stage.lose_directory(name)
+    # Old duplicates bypass the handshake. No real connection could bring one to a new directory: its sender has either
+    # died before that directory was made, or is the survivor, whose handshake refuses it.
+    world.network.forget_stale()
     # The second time the survivor is down, so the wiped nodes have to remember what it told them.
     for _ in range(2):
         for name in wiped:

@@ -149,7 +149,7 @@ class Network:
     def forget_stale(self) -> None:
         """Drop the duplicate messages that are still waiting for delivery.
 
-        They must not reach the cluster's next incarnation, because the real transport's handshake would prevent that.
+        This is for the loss of a cluster, after which the real transport's handshake would keep them out.
         """
         self._stale_epoch += 1
 
