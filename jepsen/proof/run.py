@@ -30,6 +30,8 @@ QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
 RECOVERY_NS = 6 * SECOND
 """The duration of the second fault phase, which follows the loss and recovery of the whole cluster."""
+CLOCK_STEPS = ("clock.jump", "clock.wrong", "clock.skew")
+"""These faults wait until a recovered cluster has had a leader, because the manual asks for right clocks until then."""
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
 
@@ -57,6 +59,7 @@ class Run:
         self.plan = plan
         self.world = world_of(plan)
         self._failure: Failure | None = None
+        self._recovering = False
         try:
             if plan.hard_state:
                 with self.world:
@@ -132,6 +135,7 @@ class Run:
         """
         world, plan = self.world, self.plan
         self.load.abandon()
+        self._recovering = True
         stage = self.stage = self.stage.recover(disaster)
         self.liveness = Liveness(world, stage, self.load, plan.nodes)
         stage.supervise()
@@ -144,7 +148,9 @@ class Run:
         """Inject one fault."""
         if stage.over:
             return
-        if kind in EXTRAS and not ((leader := stage.world.leader()) and leader.active):
+        if (leader := stage.world.leader()) and leader.active:
+            self._recovering = False
+        elif kind in EXTRAS or (self._recovering and kind in CLOCK_STEPS):
             stage.later(SECOND // 2, self._do, stage, kind, parameters)
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))
