@@ -72,6 +72,16 @@ class Job:
             raise LookupError(self.does)
 
 
+class SelfClosing(sqlite3.Connection):
+    """aiosqlite drops a connection unclosed if a stop cancels its opening, and Python 3.13 and later warn of that.
+
+    One that fencepost leaves open still fails the test, through aiosqlite's own warning.
+    """
+
+    def __del__(self):
+        self.close()
+
+
 def steps():
     yield
 
@@ -126,7 +136,8 @@ class Application:
         if self.host != "database":
             outbox.handlers("shop", guarantee="keyed", retry=retry, concurrency=concurrency)
         elif self.can_cancel:
-            engine = create_async_engine(f"sqlite+aiosqlite:///{path}", poolclass=NullPool)
+            options = {"factory": SelfClosing}
+            engine = create_async_engine(f"sqlite+aiosqlite:///{path}", poolclass=NullPool, connect_args=options)
             outbox.database("shop", connect=engine.connect, retry=retry)
         else:
             outbox.database("shop", connect=lambda: sqlite3.connect(path), retry=retry)
