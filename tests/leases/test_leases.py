@@ -192,10 +192,19 @@ def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_th
     calls = calls_of(process)
     worker = Worker(world, process=process, ttl_s=600)
     world.run_for(12 * SECOND)
-    result(world, process.spawn(worker.leader.save(b"kept")))
+    for saving in [process.spawn(worker.leader.save(b"kept")) for _ in range(5)]:
+        result(world, saving)
     worker.finish.set()
     world.run_for(30 * SECOND)
-    assert [calls.count(f"lease.{name}") for name in ("grant", "checkpoint", "revoke")] == [2, 2, 2]
+    assert [calls.count(f"lease.{name}") for name in ("grant", "checkpoint", "revoke")] == [2, 10, 2]
+
+
+def test_unanswered_save_ends_soon_after_the_lease_is_lost(world):
+    worker = Worker(world, ttl_s=15)
+    worker.process.reply_loss = 1
+    saving = worker.process.spawn(worker.leader.save(b"unconfirmed"))
+    world.run_for(15 * SECOND)
+    assert isinstance(saving.exception(), LeaseLost)
 
 
 def test_a_contender_that_gives_up_leaves_the_queue(world):

@@ -14,7 +14,7 @@ from ...leases.state.protocol import CHECKPOINT_BYTES_MAX
 from ...leases.state.token import ScopeToken
 from ..backoff import Backoff
 from .lease import DRIFT, Lease, LeaseOptions, LeaseState
-from .session import Session
+from .session import ATTEMPT_S, Session, next_timeout_s
 
 
 class LeaseView:
@@ -97,9 +97,11 @@ class Leader(LeaseView):
         lease, backoff = self._lease, Backoff(self._session.randomness)
         self._saves = sequence = self._saves + 1
         request = SaveCheckpoint(self._session.secret, lease.number, lease.token, sequence, checkpoint)
+        timeout_s = ATTEMPT_S
         while True:
             try:
-                await self._session.ask(request)
+                # A long attempt must not keep the holder from noticing that it has lost the lease.
+                await self._session.ask(request, max(min(timeout_s, self.remaining_s), ATTEMPT_S))
                 break
             except FencepostError as error:
                 if isinstance(error, LeaseLost):
@@ -108,6 +110,7 @@ class Leader(LeaseView):
                     raise self._loss() from error
                 if error.outcome is Outcome.REFUSED:
                     raise
+                timeout_s = next_timeout_s(timeout_s, error)
             await asyncio.sleep(backoff.next_s())
         if sequence > self._saved:
             self._saved, lease.checkpoint = sequence, checkpoint

@@ -44,6 +44,15 @@ STEP_NS = 5_000_000
 _REASONS: dict[str, str] = {LeaseStatus.RESIGNED: "an operator resigned it, or the cluster was restored"}
 
 
+def next_timeout_s(timeout_s: float, error: FencepostError) -> float:
+    """How long to wait for the next attempt at a call that appends to the log, after one that ended in ``error``.
+
+    With a fixed timeout, no attempt would succeed once a commit takes longer than that, and the attempts themselves
+    could keep commits so slow. A silent node does not cost the longer wait, because the channel drops its connection.
+    """
+    return min(2 * timeout_s, ATTEMPT_MAX_S) if isinstance(error.__cause__, TimeoutError) else ATTEMPT_S
+
+
 class LeaderChannel(Protocol):
     cluster_id: str
 
@@ -57,6 +66,7 @@ class _CallQueue:
     pause_max_s: float
     due: dict[Lease, None] = field(default_factory=dict)
     running: bool = False
+    timeout_s: float = ATTEMPT_S
 
 
 class Session:
@@ -74,8 +84,6 @@ class Session:
         self._leases: dict[int, Lease] = {}
         self._held: dict[str, Lease] = {}
         self._warned = False
-        self._unanswered_s: dict[str, float] = {}
-        """By method, how long the latest attempt waited in vain."""
         self._grants = _CallQueue(self._grant, 1.0)
         self._keep_alives = _CallQueue(self._keep_alive, 0.1)
         self._revokes = _CallQueue(self._revoke, 0.2)
@@ -119,20 +127,11 @@ class Session:
             task.cancel()
         return list(self._tasks)
 
-    async def ask(self, request: Request[R], timeout_s: float | None = None) -> R:
-        """Make one attempt. Without ``timeout_s``, it waits twice as long if the one before it went unanswered.
-
-        Each attempt at a grant, release or checkpoint appends to the log. With a fixed timeout, none would succeed once
-        a commit takes longer than that, and the attempts themselves could keep commits so slow. A node that
-        has gone silent does not cost the longer wait, because the channel drops its connection.
-        """
-        method = request.method.name
-        timeout_s = timeout_s or min(2 * self._unanswered_s.pop(method, ATTEMPT_S / 2), ATTEMPT_MAX_S)
+    async def ask(self, request: Request[R], timeout_s: float = ATTEMPT_S) -> R:
         try:
             async with asyncio.timeout(timeout_s):
-                return request.parse_reply(await self.channel.call(method, to_wire(request)))
+                return request.parse_reply(await self.channel.call(request.method.name, to_wire(request)))
         except TimeoutError as error:
-            self._unanswered_s[method] = timeout_s
             raise NoLeader(f"no leader answered within {timeout_s:.2g} s", next_step="fencepost status") from error
 
     # -- call queues --------------------------------------------------------------------------------
@@ -160,10 +159,11 @@ class Session:
                     if outage and not self._warned:
                         self._warned = True
                         _LOG.warning("lease_call_retrying", code=error.code, reason=error.message)
-                    self.failure = error
+                    self.failure, queue.timeout_s = error, next_timeout_s(queue.timeout_s, error)
                     await asyncio.sleep(backoff.next_s())
                 else:
                     self.failure, self._warned, since_ns = None, False, self.now_ns()
+                    queue.timeout_s = ATTEMPT_S
                     backoff.reset()
         finally:
             queue.running = False
@@ -176,7 +176,7 @@ class Session:
         ]
         sent_ns = self.now_ns()
         try:
-            reply = await self.ask(GrantLeases(self.secret, rows))
+            reply = await self.ask(GrantLeases(self.secret, rows), self._grants.timeout_s)
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
@@ -219,7 +219,7 @@ class Session:
 
     async def _revoke(self, leases: list[Lease]) -> None:
         try:
-            await self.ask(RevokeLeases(self.secret, [lease.number for lease in leases]))
+            await self.ask(RevokeLeases(self.secret, [lease.number for lease in leases]), self._revokes.timeout_s)
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
