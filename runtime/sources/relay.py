@@ -138,7 +138,8 @@ class Relay:
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source_active", source=self._name)
-            if window.paused or not more:  # A pause that has ended may begin again later in this pass.
+            # A pause that has ended may begin again, once this pass has got beyond the rows that stay in the table.
+            if window.paused or advanced or not more:
                 self.progress.holding = window.paused.copy()
             empty_reads = 0 if found else empty_reads + 1
             # Starting again means scanning the rows that stay. That must not happen so often that it burdens the

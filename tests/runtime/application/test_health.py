@@ -16,7 +16,8 @@ from fencepost.base.units import SECOND
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.health import findings
 from fencepost.runtime.config.cluster_files import client_address
-from fencepost.runtime.sources.sqlite import SCHEMA
+from fencepost.runtime.sources.relay import Relay
+from fencepost.runtime.sources.sqlite import SCHEMA, SqliteTable
 
 from ... import waiting
 from ...cli.running import run
@@ -97,7 +98,9 @@ def test_rows_that_a_fast_resource_takes_one_by_one_raise_no_alarm(shop):
     def send(context: EffectContext, order: int) -> None:
         pass
 
-    with shop.single():
+    with shop.single() as single:
+        # A claim that meets the application's write lock makes the source unavailable for a moment.
+        eventually(lambda: single.node._started.server.sources.status()["app"].state == "active")
         for number in range(200):
             shop.order(send, number)
         until = time.monotonic() + findings.REFILL_NS / SECOND + 2
@@ -105,6 +108,32 @@ def test_rows_that_a_fast_resource_takes_one_by_one_raise_no_alarm(shop):
             assert shop.cli("check", "health", "--strict").exit_code == 0
         with closing(shop.connect()) as database:
             assert 0 < database.execute("SELECT count(*) FROM fencepost_outbox").fetchone()[0] < 200
+
+
+def test_hold_that_has_ended_is_no_longer_reported_while_another_backlog_is_relayed(shop, monkeypatch):
+    async def step(relay, step=Relay.step):
+        if relay.progress.relayed > 20 and "mail" not in relay._submitter.window.paused and len(sent) == 3:
+            holding.append(relay.progress.holding)
+        return await step(relay)
+
+    sent, holding = [], []
+    monkeypatch.setattr(Relay, "step", step)
+    monkeypatch.setattr(SqliteTable, "batch_rows", 5)
+    shop.outbox.handlers("mail", guarantee="keyed", max_pending=2)
+
+    @shop.outbox.effect(resource="mail")
+    def send(context: EffectContext, order: int) -> None:
+        sent.append(order)
+
+    @shop.outbox.effect(resource="bank")
+    def pay(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single():
+        with closing(shop.connect()) as database, database:
+            for number in range(3000):
+                (send if number < 3 else pay).enqueue(database, number, id=str(number))
+        assert eventually(lambda: holding)[0] == {}
 
 
 def test_rows_that_wait_for_room_for_their_follow_ups_are_judged_by_that_resource(shop, monkeypatch):
