@@ -139,6 +139,7 @@ def _last_run(command: CommandRecord) -> tuple[int, list[int]]:
     attempts = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == CommandState.DISPATCHED}
     times = sorted(attempts.values())
     # A long history loses its oldest rows, except the submission. The first attempts must not move forward with them.
+    # The last one of them may, because it only limits how long a line that was still moving excuses the command.
     if len(times) >= KEEPS_FAILING_FROM and not start and min(attempts) > 1:
-        times[:KEEPS_FAILING_FROM] = [rows[0].time_ns] * KEEPS_FAILING_FROM
+        times[: KEEPS_FAILING_FROM - 1] = [rows[0].time_ns] * (KEEPS_FAILING_FROM - 1)
     return rows[start].time_ns, times

@@ -314,6 +314,17 @@ def test_command_that_fails_more_often_than_its_history_holds_stays_stalled_whil
         assert shop.stalled() == ["bad"]
 
 
+def test_wait_behind_a_backlog_is_still_excused_once_the_history_has_lost_the_first_attempts():
+    with Shop(Retryable("503"), backoff_ns=S // 50, interval_ns=S // 50) as shop:
+        leader = shop.active_leader()
+        shop.order(*map(str, range(50 * STALL_S)), "bad")
+        shop.until(lambda: leader.record("bad").attempt > len(leader.record("bad").history), within_s=60)
+        shop.advance(1)
+        assert shop.stalled() == []
+        shop.advance(STALL_S)
+        assert shop.stalled() == ["bad"]
+
+
 def test_rate_that_is_slower_than_the_limit_raises_no_alarm():
     with Shop(interval_ns=(STALL_S + 3) * S) as shop:
         shop.active_leader()
