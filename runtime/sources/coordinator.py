@@ -193,7 +193,7 @@ class SourceCoordinator(LoopObserver):
                     while (
                         relay.progress.state != "unavailable"
                         and not relay.stop.done()
-                        and await relay.exchange.is_outdated()
+                        and not await relay.exchange.is_complete()
                     ):
                         self.runtime.run(relay.wake, _ended)
                         await asyncio.sleep(LAST_STAMP_S / 100)

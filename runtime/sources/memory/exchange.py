@@ -106,9 +106,9 @@ class Exchange:
         before = table.stamp
         settled = await table.settle(done, refused, stamp, keep=self._keeps)
         if stamp and before and (after := table.stamp) and after.serial >= stamp.serial:
-            self._stored, self._refresh_at = self._issued, asyncio.get_running_loop().time() + REFRESH_S
             if after.taken > before.taken:
                 self._node_loop.call_soon_threadsafe(self._confirm, after)
+            self._stored, self._refresh_at = self._issued, asyncio.get_running_loop().time() + REFRESH_S
         return settled
 
     async def tend(self, table: Table) -> None:
@@ -140,6 +140,14 @@ class Exchange:
         # Evidence is overwritten only to take rows. Until then, the return of the right data ends a disagreement.
         undecided = any(not each.lasting for each in self._records.latest(self._key).disagreements)
         return self._stamps and not undecided and self._records.activity() != self._stored
+
+    async def is_complete(self) -> bool:
+        """Whether a stop would leave both sides up to date. Runs on the node's loop."""
+        if await self.is_outdated():
+            return False
+        await asyncio.sleep(0)  # The relay's thread may have just asked for a confirmation.
+        applied = self._records.applied.get(self._key, Counterpart())
+        return applied.confirmed >= self._records.latest(self._key).confirmed
 
     async def _log(self, memory: Memory) -> Log:
         records, stamp = self._records, memory.stamp or Stamp()

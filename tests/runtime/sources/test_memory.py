@@ -9,10 +9,12 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.api.handlers.levels import FeatureLevels
-from fencepost.base.errors import Busy, NotFound, ResourceUnavailable
+from fencepost.base.errors import Busy, NotFound, OutcomeUnknown, ResourceUnavailable
 from fencepost.outbox.dispatch import pruning
 from fencepost.outbox.state import retention
+from fencepost.raft.core.events import Role
 from fencepost.raft.node.apply.cluster import level_entry
+from fencepost.runtime.sources import coordinator
 from fencepost.runtime.sources.memory import exchange, guard
 from fencepost.runtime.sources.memory.comparison import Log, compare
 from fencepost.runtime.sources.memory.exchange import Exchange
@@ -135,21 +137,28 @@ async def test_empty_log_halts_until_the_right_one_is_back_or_the_loss_is_accept
 @only_sqlite
 async def test_halted_log_acknowledges_no_command_that_the_right_one_would_lack(shop):
     command = Command("direct", "cards", "charge", "", b"1")
+
+    async def submit():
+        with suppress(OutcomeUnknown):  # The timeout may fall between a try and its refusal.
+            return await shop.client.submit(command, wait=Wait.COMMITTED, timeout_s=1)
+
     async with shop.node():
         await take(shop, "a", not_before=LATER)
     swap(shop, "right")
     async with shop.node():
         await finding(shop)
         with pytest.raises(Busy, match="another log"):
-            await shop.client.submit(command, wait=Wait.COMMITTED, timeout_s=1)
+            await eventually_async(submit)
         await accept(shop)
         assert not (await shop.client.submit(command)).replayed
 
 
-async def test_empty_log_goes_on_if_nothing_was_unfinished_and_the_finding_lasts(shop):
+async def test_empty_log_goes_on_if_nothing_was_unfinished_and_the_finding_lasts(shop, monkeypatch):
+    monkeypatch.setattr(coordinator, "LAST_STAMP_S", 30)
     async with shop.node():
         shop.then = lambda _: eventually_async(lambda: not shop.errors())  # The deletion records it as unfinished.
         await take(shop, "a")
+        await eventually_async(lambda: shop.charged)  # A stop starts no command.
     swap(shop, "right")
     for name in "bc":
         async with shop.node():
@@ -288,7 +297,15 @@ async def test_kept_cancellation_is_definite_only_if_it_came_before_the_command_
 
 
 @only_sqlite
-async def test_return_of_the_right_database_ends_the_finding(shop):
+async def test_return_of_the_right_database_ends_the_finding(shop, monkeypatch):
+    async def issue(self, table, rows, *, issue=Exchange.issue, **options):
+        """With this stamp the stop needs no further one, and has only its confirmation to wait for."""
+        await eventually_async(lambda: not self._records.activity()[0])
+        return await issue(self, table, rows, **options)
+
+    monkeypatch.setattr(Exchange, "issue", issue)
+    monkeypatch.setattr("fencepost.raft.node.loop.DEFERRAL_NS", 300_000_000)
+    monkeypatch.setattr(coordinator, "LAST_STAMP_S", 30)
     async with shop.node():
         await take(shop, "a")
     shop.execute("CREATE TABLE latest AS SELECT * FROM fencepost_source")
@@ -608,7 +625,7 @@ async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
         server = node._started.server
 
         def elected_past_the_fence():
-            if server.effects.token is None:
+            if server.loop.raft.role is Role.FOLLOWER:  # A candidate would skip a term.
                 server.loop.campaign()
             return server.effects.status()["books"].activation == "active"
 
