@@ -30,8 +30,6 @@ QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
 RECOVERY_NS = 6 * SECOND
 """The duration of the second fault phase, which follows the loss and recovery of the whole cluster."""
-CLOCK_STEPS = ("clock.jump", "clock.wrong", "clock.skew")
-"""These faults wait until a recovered cluster has had a leader, because the manual asks for right clocks until then."""
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
 
@@ -150,7 +148,7 @@ class Run:
             return
         if (leader := stage.world.leader()) and leader.active:
             self._recovering = False
-        elif kind in EXTRAS or (self._recovering and kind in CLOCK_STEPS):
+        elif kind in EXTRAS or (self._recovering and _steps_most_clocks(stage, kind)):
             stage.later(SECOND // 2, self._do, stage, kind, parameters)
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))
@@ -170,6 +168,12 @@ class Run:
             self.stage.happened + tally.happened,
             plan.hard_state,
         )
+
+
+def _steps_most_clocks(stage: Stage, kind: str) -> bool:
+    """Such a fault waits until a recovered cluster has had a leader. The guarantees exclude it before that."""
+    few_voters = all(len(node.raft.configuration.voters) < 3 for node in stage.world.up())
+    return kind == "clock.skew" or (few_voters and kind in ("clock.jump", "clock.wrong"))
 
 
 def failure_of(error: BaseException, at_ns: int) -> Failure:
