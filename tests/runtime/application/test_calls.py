@@ -32,6 +32,7 @@ from fencepost import (
     Worker,
 )
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.resources.python.runner import HandlerRunner
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.runtime.config.cluster_files import client_address
 
@@ -145,7 +146,7 @@ class Application:
         inner = self.awaiting if self.can_cancel else self.plain
         handler = functools.wraps(inner)(lambda *given: inner(*given)) if self.shape == "decorated" else inner
         for name in (*TABLE, "waits"):
-            outbox.effect(name, resource="shop", payload=Job, timeout_s=timeout_s)(handler)
+            outbox.effect(name, resource="shop", payload=Job, timeout_s=timeout_s if name == "waits" else 30)(handler)
         return outbox
 
     @asynccontextmanager
@@ -232,11 +233,16 @@ async def test_handler_that_hangs(app):
 
 
 @everywhere
-async def test_handler_that_overruns(app):
+async def test_handler_that_overruns(app, monkeypatch):
+    def begin(runner, leader, attempt, timeout_s=None, *more, begin=HandlerRunner.begin):
+        is_first = (attempt.operation_id, attempt.number) == ("waits", 1)
+        return begin(runner, leader, attempt, TIMEOUT_S if is_first else timeout_s, *more)
+
     async def is_retried():
         return (await app.client.get("waits")).attempt > 1
 
-    async with app.running(timeout_s=TIMEOUT_S, attempts=9):
+    monkeypatch.setattr(HandlerRunner, "begin", begin)
+    async with app.running(attempts=9):
         await app.begin_waiting()
         await eventually_async(is_retried)
         app.gate.set()

@@ -1,15 +1,16 @@
 """A program reaches its own node without the network."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 import uvloop
 
-from fencepost import Busy, Client, Node
+from fencepost import Busy, Client, Node, NoLeader
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.config.cluster_files import client_address, node_tables
 
+from ...waiting import eventually_async
 from .support import Mail, Post, mailing
 
 
@@ -18,6 +19,10 @@ from .support import Mail, Post, mailing
 def test_a_lane_runs_in_order_while_the_client_port_is_full(tmp_path, run):
     post, file = Post(), tmp_path / "n1.toml"
     outbox, send = mailing(post)
+
+    async def status(client):
+        with suppress(NoLeader):  # The timeout may come before the first refusal.
+            return await client.status(timeout_s=1)
 
     async def main():
         async with AsyncExitStack() as stack:
@@ -29,7 +34,7 @@ def test_a_lane_runs_in_order_while_the_client_port_is_full(tmp_path, run):
             first, second = [await stack.enter_async_context(Client([address])) for _ in range(2)]
             await first.status()
             with pytest.raises(Busy):
-                await second.status(timeout_s=1)
+                await eventually_async(lambda: status(second))
             handles = [await outbox.submit(send, Mail("ada", 1), id=each, lane="ada") for each in "abc"]
             await handles[-1].result()
 
