@@ -276,7 +276,13 @@ async def test_a_failed_commit_is_noticed_although_the_lender_of_the_connection_
 
     bank.connect = lend
     resource = await bank.resource(lambda _, __, db: (yield execute(db, "INSERT INTO payments VALUES ('a', 'nobody')")))
-    assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.RETRY
+    outcome = await outcome_of(resource, attempt("a"))
+    assert (outcome.status, outcome.error) == (AttemptStatus.RETRY, "IntegrityError: FOREIGN KEY constraint failed")
+
+
+@using("sqlite:sqlite3", "postgres:psycopg")
+async def test_only_sqlite_takes_its_handlers_one_at_a_time(bank):
+    assert ((await bank.resource()).concurrency == 1) == (bank.server is None)
 
 
 @using("sqlite:sqlite3", "sqlite:session")
