@@ -108,6 +108,28 @@ async def test_a_conflict_is_repeated_at_once_and_then_waits(bank, condition):
     assert ((await outcome_of(resource, attempt("a"))).status, bank.payments()) == (AttemptStatus.SUCCEEDED, ["a"])
 
 
+@using("postgres:psycopg")
+@pytest.mark.parametrize("after_conflict", [False, True])
+async def test_a_connection_that_is_refused_only_once_costs_no_attempt(bank, after_conflict):
+    refusals = []
+
+    def connect(connect=bank.connect):
+        if refusals:
+            raise refusals.pop()
+        return connect()
+
+    def script(context, payload, connection):
+        refusals.append(OSError("too many clients"))
+        yield execute(connection, "DO 'BEGIN RAISE serialization_failure; END'")
+
+    bank.connect = connect
+    resource = await bank.resource(script)
+    if not after_conflict:
+        refusals.append(OSError("too many clients"))
+    outcome = await outcome_of(resource, attempt("a"))
+    assert (outcome.status, outcome.error) == (AttemptStatus.NOT_ATTEMPTED, "OSError: too many clients")
+
+
 @using("postgres:session")
 @pytest.mark.parametrize("why", ["it is permanent", "it is in the commit", "the transaction was open"])
 async def test_a_conflict_is_not_repeated_at_once_if(bank, why):
