@@ -484,6 +484,33 @@ async def test_connections_that_django_keeps_are_closed_when_their_threads_end(b
     await eventually_async(lambda: not any(each.connection for each in used))
 
 
+@using("postgres:django")
+@pytest.mark.parametrize("awaits", [False, True])
+async def test_no_handler_gets_a_django_connection_that_has_expired_since_the_last_call(bank, awaits):
+    from asgiref.sync import sync_to_async
+    from django.db import connections
+
+    def query(context, payload):
+        bank.connect().ensure_connection()
+        used.append((bank.connect(), bank.connect().connection))
+
+    async def query_async(context, payload):
+        await sync_to_async(query)(context, payload)
+
+    used, outbox = [], Outbox()
+    connections.settings["bank"]["CONN_MAX_AGE"] = 600
+    outbox.handlers("db", guarantee="keyed", concurrency=1)
+    outbox.effect("pay", resource="db", payload=int)(query_async if awaits else query)
+    resource = outbox._definition("db", "one").resource
+    bank.stack.push_async_callback(resource.close)
+    await resource.open()
+    await resource.claim(OLD, "n1")
+    for name in "ab":
+        assert (await outcome_of(resource, attempt(name))).status is AttemptStatus.SUCCEEDED
+        used[-1][0].close_at = 0
+    assert [driver.closed for _, driver in used] == [True, awaits]
+
+
 @using("postgres:asyncpg")
 async def test_a_bar_does_not_hide_what_a_handler_wrote_after_its_own_rollback(bank):
     def script(context, payload, connection):
