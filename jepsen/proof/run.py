@@ -30,6 +30,8 @@ QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
 RECOVERY_NS = 6 * SECOND
 """The duration of the second fault phase, which follows the loss and recovery of the whole cluster."""
+CLOCKS_STEPPED = {"clock.jump": 1, "clock.wrong": 1, "clock.skew": 99}
+"""How many clocks each kind of fault steps. A skew steps them all."""
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
 
@@ -57,7 +59,8 @@ class Run:
         self.plan = plan
         self.world = world_of(plan)
         self._failure: Failure | None = None
-        self._recovering = False
+        self._stepped: int | None = None
+        """How many clocks were stepped since a recovery. None except between a recovery and its first leader."""
         try:
             if plan.hard_state:
                 with self.world:
@@ -133,10 +136,10 @@ class Run:
         """
         world, plan = self.world, self.plan
         self.load.abandon()
-        self._recovering = True
         stage = self.stage = self.stage.recover(disaster)
         self.liveness = Liveness(world, stage, self.load, plan.nodes)
         stage.supervise()
+        self._stepped = 0
         self.load.start()
         ask_about_commands(stage, RECOVERY_NS)
         self._inject([fault for fault in plan.faults if fault.kind not in DISASTERS], RECOVERY_NS)
@@ -147,13 +150,21 @@ class Run:
         if stage.over:
             return
         if (leader := stage.world.leader()) and leader.active:
-            self._recovering = False
-        elif kind in EXTRAS or (self._recovering and _steps_most_clocks(stage, kind)):
+            self._stepped = None
+        elif kind in EXTRAS or not self._may_step_clocks(CLOCKS_STEPPED.get(kind, 0)):
             stage.later(SECOND // 2, self._do, stage, kind, parameters)
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))
         if KINDS[kind].inject(stage, parameters):
             stage.happened[kind] += 1
+
+    def _may_step_clocks(self, count: int) -> bool:
+        """The guarantees exclude a recovery in which the right clocks are not a majority."""
+        if count and self._stepped is not None:
+            if all(len(node.raft.configuration.voters) <= 2 * (self._stepped + count) for node in self.world.up()):
+                return False
+            self._stepped += count
+        return True
 
     def result(self, failure: Failure | None, processor_s: float) -> Result:
         world, plan, tally = self.world, self.plan, self.stage.tally
@@ -168,12 +179,6 @@ class Run:
             self.stage.happened + tally.happened,
             plan.hard_state,
         )
-
-
-def _steps_most_clocks(stage: Stage, kind: str) -> bool:
-    """Such a fault waits until a recovered cluster has had a leader. The guarantees exclude it before that."""
-    few_voters = all(len(node.raft.configuration.voters) < 3 for node in stage.world.up())
-    return kind == "clock.skew" or (few_voters and kind in ("clock.jump", "clock.wrong"))
 
 
 def failure_of(error: BaseException, at_ns: int) -> Failure:
