@@ -16,7 +16,8 @@ to the faster Restate of the same round and load. Rates and ratios are medians, 
 Three rounds with --outstanding 64,256 take about four minutes on two cores.
 
 RESTATE_SERVER names Restate's program, or else PATH has restate-server; the npm package @restatedev/restate-server
-contains it. Restate asks the internet for its newest version whenever it starts. So the benchmark moves into a network
+contains it. Name the program itself: the time of one that npm's launcher starts would count as that of other programs.
+Restate asks the internet for its newest version whenever it starts. So the benchmark moves into a network
 namespace that has only loopback, with unshare and ip, and skips Restate if it cannot. TMPDIR must be on a real disk.
 """
 
