@@ -119,7 +119,7 @@ class HolderProcess:
         if node.name in self.world.clients_cut:
             # The real client pings a link on which a call is pending, and drops it if it stays silent.
             silent = NoLeader(f"lost the connection to {node.name}")
-            self.process.loop.call_later(SWEEP_S * SILENT_SWEEPS, lambda: future.done() or future.set_exception(silent))
+            self.process.loop.call_later(SWEEP_S * SILENT_SWEEPS, _fail, future, silent)
         else:
             exchange = Exchange(self, node, method, _over_the_wire(parameters), future)
             node.process.at_death(exchange.reset)
@@ -132,6 +132,11 @@ class HolderProcess:
         except BaseException:
             self._node = None
             raise
+
+
+def _fail(future: asyncio.Future[Any], error: FencepostError) -> None:
+    if not future.done():
+        future.set_exception(error)
 
 
 def _over_the_wire(value: object) -> Any:
