@@ -140,6 +140,7 @@ class Run:
         self.liveness = Liveness(world, stage, self.load, plan.nodes)
         stage.supervise()
         self._stepped = 0
+        self._watch_for_leader()
         self.load.start()
         ask_about_commands(stage, RECOVERY_NS)
         self._inject([fault for fault in plan.faults if fault.kind not in DISASTERS], RECOVERY_NS)
@@ -149,14 +150,21 @@ class Run:
         """Inject one fault."""
         if stage.over:
             return
-        if (leader := stage.world.leader()) and leader.active:
-            self._stepped = None
-        elif kind in EXTRAS or not self._may_step_clocks(CLOCKS_STEPPED.get(kind, 0)):
+        if (kind in EXTRAS and not self._has_active_leader()) or not self._may_step_clocks(CLOCKS_STEPPED.get(kind, 0)):
             stage.later(SECOND // 2, self._do, stage, kind, parameters)
             return
         stage.world.note("fault", kind, *(f"{name}={value}" for name, value in parameters.items()))
         if KINDS[kind].inject(stage, parameters):
             stage.happened[kind] += 1
+
+    def _has_active_leader(self) -> bool:
+        return (leader := self.world.leader()) is not None and leader.active
+
+    def _watch_for_leader(self) -> None:
+        if self._has_active_leader():
+            self._stepped = None
+        else:
+            self.stage.later(10 * MILLISECOND, self._watch_for_leader)
 
     def _may_step_clocks(self, count: int) -> bool:
         """The guarantees exclude a recovery in which the right clocks are not a majority."""

@@ -58,7 +58,7 @@ class Exchange:
         holder = self.holder
         if self.node.name not in holder.world.clients_cut and holder.random.random() >= holder.reply_loss:
             delay_ns = holder.latency_ns() + holder.reply_delay_ns
-            holder.process.loop.call_after_ns(delay_ns, lambda: self.future.done() or complete(value))
+            holder.process.loop.call_after_ns(delay_ns, _unless_done, self.future, complete, value)
 
 
 class HolderProcess:
@@ -119,7 +119,7 @@ class HolderProcess:
         if node.name in self.world.clients_cut:
             # The real client pings a link on which a call is pending, and drops it if it stays silent.
             silent = NoLeader(f"lost the connection to {node.name}")
-            self.process.loop.call_later(SWEEP_S * SILENT_SWEEPS, _fail, future, silent)
+            self.process.loop.call_later(SWEEP_S * SILENT_SWEEPS, _unless_done, future, future.set_exception, silent)
         else:
             exchange = Exchange(self, node, method, _over_the_wire(parameters), future)
             node.process.at_death(exchange.reset)
@@ -134,9 +134,9 @@ class HolderProcess:
             raise
 
 
-def _fail(future: asyncio.Future[Any], error: FencepostError) -> None:
+def _unless_done(future: asyncio.Future[Any], complete: Callable[[Any], object], value: object) -> None:
     if not future.done():
-        future.set_exception(error)
+        complete(value)
 
 
 def _over_the_wire(value: object) -> Any:
