@@ -12,7 +12,7 @@ from ...raft.node.apply.cluster import SetPause, decode_change
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..health.facts import Waiting
-from ..health.progress import ENDINGS_KEPT, Progress, WaitSearch
+from ..health.progress import ENDINGS_KEPT, LONG_HISTORY, Progress, WaitSearch
 from ..state.changes import Changes
 from ..state.follow_ups import find_command
 from ..state.machine import OutboxMachine
@@ -47,9 +47,13 @@ class ProgressWatch(LoopObserver):
         self._recall_endings()
 
     def commands_changed(self, changes: Changes) -> None:
-        for _, commands in changes.changed if changes.settled else ():
-            name = commands[0].resource
-            self._progress[name].record(commands, self._machine.pending[name].values())
+        for _, commands in changes.changed:
+            for command in commands:
+                if len(command.rows) > LONG_HISTORY:
+                    self._progress[command.resource].keep_run(command)
+            if changes.settled:
+                name = commands[0].resource
+                self._progress[name].record(commands, self._machine.pending[name].values())
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if self._cluster_changes == self._loop.applier.cluster.changes:
@@ -63,6 +67,8 @@ class ProgressWatch(LoopObserver):
 
     def restored(self, snapshot: Snapshot) -> None:
         self._snapshot_ns, self._found, self._search = snapshot.last_time_ns, {}, None
+        for progress in self._progress.values():
+            progress.runs.clear()
         self._recall_endings()
 
     def _recall_endings(self) -> None:

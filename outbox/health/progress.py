@@ -17,7 +17,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Sequence
 from operator import itemgetter
+from typing import NamedTuple
 
+from ..state.bookkeeping import HISTORY_ROWS_MAX
 from ..state.command_state import CommandState
 from ..state.record import AT_REST, CommandRecord
 from .facts import Waiting
@@ -27,8 +29,17 @@ PRECISION = 100
 ENDINGS_KEPT = 1000
 KEEPS_FAILING_FROM = 3
 """Before this attempt, a due retry counts as waiting for its turn, because it may have to pass a long backlog again."""
+LONG_HISTORY = HISTORY_ROWS_MAX // 2
 CRASH_LOOP_TERMS = 3
 """A command that has seen this many elections gets no benefit of the doubt for the time before a snapshot."""
+
+
+class Run(NamedTuple):
+    """When a command was submitted, redriven or resolved, and the times of its first attempts since then."""
+
+    opened_ns: int
+    attempts: list[int]
+    guessed: bool
 
 
 class Progress:
@@ -46,6 +57,18 @@ class Progress:
 
         Commands that were never attempted have a slot of their own, since they may have been anywhere in the lane.
         """
+        self.runs: dict[CommandRecord, Run] = {}
+        """The runs of the commands whose history is long, and may lose their first attempts."""
+
+    def keep_run(self, command: CommandRecord) -> None:
+        if command.state in AT_REST:
+            self.runs.pop(command, None)
+        elif not (run := _last_run(command)).guessed and len(run.attempts) == KEEPS_FAILING_FROM:
+            self.runs[command] = run
+
+    def run_of(self, command: CommandRecord) -> Run:
+        run = _last_run(command)
+        return self.runs.get(command, run) if run.guessed else run
 
     def record(self, changed: Sequence[CommandRecord], pending: Collection[CommandRecord]) -> None:
         """Note the endings among the commands that one entry has changed."""
@@ -111,11 +134,12 @@ class WaitSearch:
 
     def since_ns(self, command: CommandRecord, now_ns: int) -> int:
         """The time since which an unfinished command, the first of its lane, has not advanced."""
-        progress, (opened_ns, attempts) = self._progress, _last_run(command)
+        progress = self._progress
+        opened_ns, attempts, _ = progress.run_of(command)
         due_ns = max(opened_ns, command.not_before_ns, progress.resumed_ns, progress.lane_moved_ns(command))
         if len(attempts) >= KEEPS_FAILING_FROM:
             # Its earlier retries may have waited for their turn, and that was not its fault while the line moved.
-            *_, retried_ns, failing_ns = attempts[:KEEPS_FAILING_FROM]
+            *_, retried_ns, failing_ns = attempts
             return max(due_ns, attempts[0], min(progress.line_moved_ns(retried_ns), failing_ns))
         assumed_ns = self._snapshot_ns if self._term < command.term + CRASH_LOOP_TERMS else 0
         if attempts and (command.state is CommandState.DISPATCHED or command.next_try_ns > now_ns):
@@ -132,14 +156,12 @@ def _has_run_to_its_end(command: CommandRecord) -> bool:
     return command.state in AT_REST and len(command.rows) > 1 and command.rows[-2].state == CommandState.DISPATCHED
 
 
-def _last_run(command: CommandRecord) -> tuple[int, list[int]]:
-    """When the command was submitted, redriven or resolved, and the times of its attempts since then."""
+def _last_run(command: CommandRecord) -> Run:
     rows = command.history
     start = next((at + 1 for at in reversed(range(len(rows) - 1)) if rows[at].state in AT_REST), 0)
     attempts = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == CommandState.DISPATCHED}
-    times = sorted(attempts.values())
-    # A long history loses its oldest rows, except the submission. The first attempts must not move forward with them.
-    # The last one of them may, because it only limits how long a line that was still moving excuses the command.
-    if len(times) >= KEEPS_FAILING_FROM and not start and min(attempts) > 1:
-        times[: KEEPS_FAILING_FROM - 1] = [rows[0].time_ns] * (KEEPS_FAILING_FROM - 1)
-    return rows[start].time_ns, times
+    times = sorted(attempts.values())[:KEEPS_FAILING_FROM]
+    # A long history loses its oldest rows, except the submission. The first attempts must not move forward with them,
+    # so a node that has not seen them assumes the earliest time. It may then report the command too soon, but not late.
+    guessed = len(times) == KEEPS_FAILING_FROM and not start and min(attempts) > 1
+    return Run(rows[start].time_ns, [rows[0].time_ns] * len(times) if guessed else times, guessed)

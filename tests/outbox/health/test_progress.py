@@ -314,10 +314,35 @@ def test_command_that_fails_more_often_than_its_history_holds_stays_stalled_whil
         assert shop.stalled() == ["bad"]
 
 
-def test_wait_behind_a_backlog_is_still_excused_once_the_history_has_lost_the_first_attempts():
+@pytest.mark.parametrize("snapshot", [False, True])
+def test_older_commands_that_keep_ending_do_not_excuse_one_that_has_filled_its_history(snapshot):
+    class SlowLane(Shop):
+        def _call(self, attempt):
+            if attempt.operation_id.isdigit() and self.now_ns < began_ns + int(attempt.operation_id) * S:
+                raise self.failure
+            return super()._call(attempt)
+
+    with SlowLane(Retryable("503"), backoff_ns=S // 10) as shop:
+        shop.active_leader()
+        began_ns = shop.now_ns
+        shop.order(*map(str, range(1, 4 * STALL_S)), lane="k")
+        shop.order("bad")
+        shop.advance(STALL_S + 2)
+        assert shop.leader().record("bad").attempt > len(shop.leader().record("bad").history)
+        if snapshot:
+            shop.replace_leader(snapshot=True)
+            shop.advance(2)
+        assert shop.stalled() == ["bad"]
+
+
+@pytest.mark.parametrize("scheduled", [False, True])
+def test_wait_behind_a_backlog_is_still_excused_once_the_history_has_lost_the_first_attempts(scheduled):
     with Shop(Retryable("503"), backoff_ns=S // 50, interval_ns=S // 50) as shop:
         leader = shop.active_leader()
-        shop.order(*map(str, range(50 * STALL_S)), "bad")
+        if scheduled:
+            shop.schedule("bad", 1)
+            shop.advance(0.5)
+        shop.order(*map(str, range(50 * STALL_S)), *([] if scheduled else ["bad"]))
         shop.until(lambda: leader.record("bad").attempt > len(leader.record("bad").history), within_s=60)
         shop.advance(1)
         assert shop.stalled() == []
