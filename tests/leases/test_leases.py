@@ -199,6 +199,21 @@ def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_th
     assert [calls.count(f"lease.{name}") for name in ("grant", "checkpoint", "revoke")] == [2, 10, 2]
 
 
+def test_save_succeeds_although_it_takes_longer_than_a_lease_that_is_being_renewed(world):
+    worker = Worker(world, ttl_s=5)
+    call = worker.process.call
+
+    async def answer_saves_late(method, arguments):
+        reply = await call(method, arguments)
+        await asyncio.sleep(7 if method == "lease.checkpoint" else 0)
+        return reply
+
+    worker.process.call = answer_saves_late
+    saving = worker.process.spawn(worker.leader.save(b"kept"))
+    world.run_for(20 * SECOND)
+    assert (saving.done(), worker.leader.checkpoint) == (True, b"kept")
+
+
 def test_unanswered_save_ends_soon_after_the_lease_is_lost(world):
     worker = Worker(world, ttl_s=15)
     worker.process.reply_loss = 1

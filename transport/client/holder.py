@@ -100,8 +100,7 @@ class Leader(LeaseView):
         timeout_s = ATTEMPT_S
         while True:
             try:
-                # A long attempt must not keep the holder from noticing that it has lost the lease.
-                await self._session.ask(request, max(min(timeout_s, self.remaining_s), ATTEMPT_S))
+                await self._ask_while_held(request, timeout_s)
                 break
             except FencepostError as error:
                 if isinstance(error, LeaseLost):
@@ -114,6 +113,17 @@ class Leader(LeaseView):
             await asyncio.sleep(backoff.next_s())
         if sequence > self._saved:
             self._saved, lease.checkpoint = sequence, checkpoint
+
+    async def _ask_while_held(self, request: SaveCheckpoint, timeout_s: float) -> None:
+        """An attempt may outlast many renewals, but must not keep the holder from noticing that its lease is lost."""
+        asking = asyncio.create_task(self._session.ask(request, timeout_s))
+        try:
+            while not (await asyncio.wait([asking], timeout=ATTEMPT_S))[0]:
+                if self.state is LeaseState.LOST:
+                    raise self._loss()
+            asking.result()
+        finally:
+            asking.cancel()
 
 
 class Campaign:
