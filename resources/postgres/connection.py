@@ -334,8 +334,10 @@ class PostgresConnection:
         """Roll back, and drop the connection if that fails."""
         try:
             await connection.execute("ROLLBACK")
-        except BaseException:
+        except BaseException as error:
             self.drop()
+            if not isinstance(error, Exception):
+                raise
 
     def unavailable(self, error: BaseException, what: str, *, outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
         """Build the error for a failure that is not an attempt's fault. The message never contains the password."""

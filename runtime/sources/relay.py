@@ -101,27 +101,25 @@ class Relay:
         self._sweep_at = 0.0
 
     async def run(self) -> None:
-        """Relay rows until stopped. The inner task is cancelled only once, so it always closes its connections."""
+        """Relay rows until stopped. The inner tasks are cancelled only once, so they always close their connections.
+
+        A driver may replace that cancellation by an error, which they would survive. So their loops also read ``stop``.
+        """
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._run())
+            tasks.create_task(_using(self._table, self._run))
+            tasks.create_task(_using(self._survey_table, self._survey))
             await asyncio.wrap_future(self.stop)
 
     async def _run(self) -> None:
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._survey())
-                while True:
-                    try:
-                        with as_source(self._name):
-                            await self._relay()
-                    except TableChanged:
-                        await asyncio.sleep(RESUME_S / 10)
-                        continue
-                    except Exception as error:  # No failure of a source may stop the node or the relay.
-                        self._failed(error)
-                    await asyncio.sleep(RETRY_S)
-        finally:
-            await asyncio.gather(self._table.close(), self._survey_table.close())
+        while not self.stop.cancelled():
+            try:
+                with as_source(self._name):
+                    await self._relay()
+            except TableChanged:
+                await asyncio.sleep(RESUME_S / 10)
+            except Exception as error:  # No failure of a source may stop the node or the relay.
+                self._failed(error)
+                await asyncio.sleep(RETRY_S)
 
     async def _relay(self) -> None:
         await self.exchange.begin(self._table, self._owner, self._effects)
@@ -129,7 +127,7 @@ class Relay:
         self._search_all = True
         window, time = self._submitter.window, asyncio.get_running_loop().time
         empty_reads, resumed_at = 0, time()
-        while True:
+        while not self.stop.cancelled():
             found, more, advanced = await self.step()
             if self._cancellations.unswept and time() >= self._sweep_at:
                 await self.sweep()
@@ -292,7 +290,7 @@ class Relay:
         """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
         time, pace = asyncio.get_running_loop().time, Pace(10)
         search_at = time() + SURVEY_S  # The other sources of this leader claim their tables meanwhile.
-        while True:
+        while not self.stop.cancelled():
             started, before, survey = time(), self.progress.survey, None
             # A pause may end and begin again in every pass. Its rows are not ready in between.
             skipped = self._skipped._replace(
@@ -324,3 +322,10 @@ class Relay:
             _LOG.warning("source_unavailable", source=self._name, error=text)
         self.progress.state, self.progress.last_error = "unavailable", text
         self.progress.errors += 1
+
+
+async def _using(table: Table, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    try:
+        await work()
+    finally:
+        await table.close()

@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -15,8 +16,9 @@ from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.state import state
 from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
+from fencepost.runtime.sources.sqlite import SqliteTable
 from fencepost.runtime.sources.submitter import BatchSubmitter, Submission
-from fencepost.runtime.sources.table import Row
+from fencepost.runtime.sources.table import Row, TableChanged
 
 from ...cli.running import run
 from ...project.documents import blocks
@@ -138,6 +140,45 @@ async def test_relay_that_lost_its_right_to_act_submits_nothing_although_its_nod
         submitter = BatchSubmitter(node._started.server.service, lambda: 0, lambda: False)
         assert await node._owner_loop.run(submitter.submit(batch, False)) is None
         assert not (await shop.client.submit(command)).replayed
+
+
+@only_sqlite
+@pytest.mark.parametrize("step", ["memory", "wait", "survey"])
+@pytest.mark.parametrize("error", [None, OSError(), TableChanged()])
+async def test_relay_ends_with_its_node_although_a_driver_loses_the_cancellation(shop, monkeypatch, step, error):
+    real, close, waiting, closed = getattr(SqliteTable, step), SqliteTable.close, [], []
+
+    async def deaf(table, *arguments):
+        if not waiting:
+            waiting.append(table)
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            if error:
+                raise error
+        return await real(table, *arguments)
+
+    async def noted(table):
+        await close(table)
+        closed.append(table)
+
+    monkeypatch.setattr(SqliteTable, "close", noted)
+    monkeypatch.setattr(SqliteTable, step, deaf)
+    async with shop.node():
+        await eventually_async(lambda: waiting)
+    await eventually_async(lambda: waiting[0] in closed, within_s=10, what="the end of the relay")
+
+
+@only_postgres
+async def test_cancellation_during_a_rollback_is_not_lost(shop):
+    async def fail(connection):
+        async with connection.transaction():
+            asyncio.current_task().cancel()  # It is raised at the next wait, which is the one for the rollback.
+            raise TableChanged
+
+    async with shop.table() as table:
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(fail(table._connection))
+        assert (await table.memory()).owner is None
 
 
 @pytest.mark.endure
