@@ -9,7 +9,7 @@ because one command can be stuck while all others succeed. So each command is ju
   or always kills its process, would look busy for ever.
 
 All times come from log entries, which every node applies, and applies again after a restart. A new leader therefore
-arrives at the same result as the old one.
+arrives at the same result as the old one. The exception is a command whose history is full: see ``_last_run``.
 """
 
 from __future__ import annotations
@@ -162,6 +162,7 @@ def _last_run(command: CommandRecord) -> Run:
     attempts = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == CommandState.DISPATCHED}
     times = sorted(attempts.values())[:KEEPS_FAILING_FROM]
     # A long history loses its oldest rows, except the submission. The first attempts must not move forward with them,
-    # so a node that has not seen them assumes the earliest time. It may then report the command too soon, but not late.
+    # so a node that has not seen them assumes the earliest time. That happens after a snapshot, or if it applied the
+    # whole history at once. It may then report the command too soon, but not late.
     guessed = len(times) == KEEPS_FAILING_FROM and not start and min(attempts) > 1
     return Run(rows[start].time_ns, [rows[0].time_ns] * len(times) if guessed else times, guessed)
