@@ -172,6 +172,8 @@ class Relay:
         if offered := [row.id for row, each in batch if isinstance(each, Submission)]:
             await self.exchange.offer(self._table, [*offered, *dict(self._undeleted)])
         while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
+            if self.stop.cancelled():
+                return 0, False, False
             await self.exchange.tend(self._table)
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)

@@ -69,6 +69,19 @@ async def test_row_that_could_not_be_deleted_is_deleted_later_and_not_submitted_
 
 
 @only_sqlite
+async def test_stopped_relay_leaves_the_rows_that_it_may_no_longer_submit(shop, table):
+    relay = relay_of(table, log := Log())
+
+    async def lose_leadership(batch, more):
+        assert not relay.stop.cancelled()
+        relay.stop.cancel()
+
+    log.submit = lose_leadership
+    shop.insert(1, operation_id="a")
+    assert (await relay.step(), shop.errors()) == ((0, False, False), [None])
+
+
+@only_sqlite
 async def test_refused_row_that_could_not_be_marked_still_blocks_its_lane(shop, table, monkeypatch):
     relay = relay_of(table, log := Log())
     monkeypatch.setattr(table, "settle", settle_nothing)
