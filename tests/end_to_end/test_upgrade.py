@@ -1,4 +1,4 @@
-"""A rolling upgrade from each earlier release, installed from git, while a client of that release submits commands."""
+"""Upgrades from earlier releases, installed from git: of a cluster under load, and of a ``Node.single``."""
 
 from __future__ import annotations
 
@@ -9,19 +9,23 @@ import re
 import shutil
 import subprocess
 import sys
+from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command
+from fencepost import __version__
+from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL
+from fencepost.runtime.config.cluster_files import client_address
 from fencepost.transport.tls.credentials import NodeCredentials
 
+from ..cli.running import run
 from ..deploy.files import tool
 from ..project.tree import ROOT
 from ..transport.certificates import Pki
 from ..transport.tls_helpers import greet
-from ..waiting import eventually_async
+from ..waiting import eventually, eventually_async
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, command, on_every_node, unfinished
 
 pytestmark = pytest.mark.endure
@@ -71,6 +75,30 @@ async def main(version, *endpoints):
 
 asyncio.run(main(*sys.argv[1:]))
 """
+SHOP = """
+import contextlib, datetime, pathlib, sqlite3, sys
+import fencepost
+
+version, address, tables = sys.argv[1:]
+assert fencepost.__version__ == version, fencepost.__version__
+outbox = fencepost.Outbox()
+outbox.source("app", url="sqlite:///shop.db")
+outbox.handlers("payments", guarantee="keyed")
+
+@outbox.effect(resource="payments")
+def charge(context: fencepost.EffectContext, order: str) -> None:
+    with open("charged", "a") as charged:
+        print(order, file=charged)
+
+single = fencepost.Node.single("data", outbox=outbox, address=address, create_tables=tables == "create")
+single.start()
+for order in map(str.strip, sys.stdin):
+    with contextlib.closing(sqlite3.connect("shop.db", timeout=60)) as database, database:
+        database.execute("BEGIN IMMEDIATE")
+        due = datetime.datetime(2099, 1, 1, tzinfo=datetime.UTC) if order == "scheduled" else None
+        charge.enqueue(database, order, id=order, not_before=due)
+"""
+ALARM = "needs_attention|histories_disagree|command_in_doubt"
 
 
 def install(commit, tmp_path):
@@ -150,6 +178,7 @@ async def upgrade(cluster, level, old, new):
     await refused(f"n3,? supports only level {level}")
     await replace(cluster, "n3", new, snapshot_from="n1")
     assert f"feature level {level} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
+    await command(cluster, "check health --strict")
 
     await replace(cluster, "n1", old, snapshot_from="n2")
     await digests_agree(cluster)
@@ -160,6 +189,8 @@ async def upgrade(cluster, level, old, new):
     assert f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
     await digests_agree(cluster)
     await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
+    await command(cluster, "check health --strict")
+    assert not re.search(ALARM, str([cluster.log_lines(node) for node in cluster.nodes]))
     for line in ("status", "member list", "check ready", "command show op-0-0"):
         await asyncio.to_thread(tool, *old, *line.split(), cwd=cluster.folder)
 
@@ -230,3 +261,48 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     found = audit(cluster, acknowledged, voters=("n1", "n2", "n3"))
     assert (found.problems, unfinished(found.machine)) == ([], [])
     assert sorted(row[0] for row in found.entries) == sorted(acknowledged)
+
+
+def test_single_node_is_upgraded_with_its_old_tables_and_raises_no_alarm(tmp_path):
+    installed, charged, orders = install(RELEASES["0.4.0"].commit, tmp_path), tmp_path / "charged", []
+    charged.touch()
+
+    def cli(line):
+        result = run(*line.split(), "--endpoints", client_address(address))
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    @contextmanager
+    def shop(version, tables):
+        program = [sys.executable, "-P", "-c", SHOP, version, address, tables]
+        env = os.environ | ({} if version == __version__ else {"PYTHONPATH": str(installed)})
+        with (tmp_path / "log").open("a") as log:
+            streams = {"stdin": subprocess.PIPE, "stdout": log, "stderr": log}
+            with subprocess.Popen(program, cwd=tmp_path, env=env, text=True, **streams) as process:
+                yield process.stdin
+        assert process.returncode == 0, (tmp_path / "log").read_text()
+
+    def order(application, name):
+        orders.append(name)
+        print(name, file=application, flush=True)
+        eventually(lambda: name in charged.read_text().split(), within_s=60, what=f"the charge for {name}")
+        cli("check health --strict")
+
+    with ExitStack() as stack:
+        address = free_peer_addresses(["n1"], reserved=stack)["n1"]
+        with shop("0.4.0", "create") as application:
+            print("scheduled", file=application)
+            order(application, "before")
+        with shop(__version__, "keep") as application:
+            order(application, "old-tables")
+            assert "source init" in cli("status")
+        with shop(__version__, "create") as application:
+            order(application, "new-tables")
+            cli("cluster upgrade")
+            order(application, "new-level")
+        with shop(__version__, "keep") as application:
+            order(application, "restarted")
+            assert "source init" not in cli("status")
+            assert json.loads(cli("command show scheduled -o json"))["state"] == "committed"
+    assert charged.read_text().split() == orders
+    assert not re.search(ALARM, (tmp_path / "log").read_text())
