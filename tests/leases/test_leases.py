@@ -201,14 +201,11 @@ def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_th
 
 def test_save_succeeds_although_it_takes_longer_than_a_lease_that_is_being_renewed(world):
     worker = Worker(world, ttl_s=5)
-    call = worker.process.call
 
-    async def answer_saves_late(method, arguments):
-        reply = await call(method, arguments)
-        await asyncio.sleep(7 if method == "lease.checkpoint" else 0)
-        return reply
+    def answer_saves_late(exchange, _):
+        worker.process.reply_delay_ns = 7 * SECOND if exchange.method == "lease.checkpoint" else 0
 
-    worker.process.call = answer_saves_late
+    worker.process.on_reply.append(answer_saves_late)
     saving = worker.process.spawn(worker.leader.save(b"kept"))
     world.run_for(20 * SECOND)
     assert (saving.done(), worker.leader.checkpoint) == (True, b"kept")

@@ -24,7 +24,6 @@ ALLOWED: dict[str, str] = {
     "tests/runtime/embedding/test_members.py::main": "on virtual time, until a leader gives up on a removed node",
     "tests/runtime/embedding/test_machine_faults.py::run": "on virtual time, until a pause of the node is over",
     "tests/outbox/dispatch/test_isolation.py::slowly": "the same, for some commands, on virtual time",
-    "tests/leases/test_leases.py::answer_saves_late": "the latency of one kind of call, on virtual time",
 }
 """The allowed sleeps, as `file::function`, each with its reason."""
 
