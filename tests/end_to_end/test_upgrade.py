@@ -76,7 +76,7 @@ async def main(version, *endpoints):
 asyncio.run(main(*sys.argv[1:]))
 """
 SHOP = """
-import contextlib, datetime, pathlib, sqlite3, sys
+import contextlib, datetime, sqlite3, sys
 import fencepost
 
 version, address, tables = sys.argv[1:]

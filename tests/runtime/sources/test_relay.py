@@ -176,8 +176,10 @@ async def test_cancellation_during_a_rollback_is_not_lost(shop):
             raise TableChanged
 
     async with shop.table() as table:
+        session = await table._connection.open()
         with pytest.raises(asyncio.CancelledError):
             await asyncio.create_task(fail(table._connection))
+        assert session.driver.is_closed()  # Otherwise its transaction might stay open.
         assert (await table.memory()).owner is None
 
 
