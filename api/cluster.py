@@ -1,10 +1,10 @@
-"""Admin methods that change the leader, raise the feature level, accept a loss, and list recent events."""
+"""Admin methods that change the leader, raise the feature level, and list recent events."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
-from ..base.principal import READ, Principal
+from ..base.principal import READ
 from ..base.replies import Int64, Token
 from ..raft.reports import Consistency
 from .method import Query, QueryReply, Timed, change, method
@@ -40,35 +40,6 @@ class UpgradeCluster(Timed[Upgrade]):
     """Raise the feature level to the highest that the leader supports."""
 
     dry_run: bool = False
-
-
-class DisagreementStatus(Struct):
-    """What the log or its `subject`, a source or a resource, has forgotten, and whether the cluster `halts` for it."""
-
-    subject: str
-    name: str
-    message: str
-    remedy: str
-    halts: bool
-
-
-class Accepted(Struct):
-    """`forgotten` lists the sources that are no longer defined, and no longer missed."""
-
-    accepted: list[DisagreementStatus]
-    forgotten: list[str]
-
-
-@change("cluster.accept", idempotent=True)
-class AcceptLoss(Timed[Accepted]):
-    """End the log's disagreements with the source or resource `name`, or with all. What was lost stays lost."""
-
-    name: str = ""
-    note: str = ""
-    by: str = ""
-
-    def sent_by(self, principal: Principal) -> None:
-        self.by = str(principal)
 
 
 class Stage(Struct):

@@ -39,7 +39,7 @@ from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.runtime.sources.postgres import SCHEMA
-from fencepost.runtime.sources.table import MEMORY_COLUMNS
+from fencepost.runtime.sources.table import STAMP_TYPES
 
 from .job_queues import Enqueue, dbos, pgqueuer
 from .rounds import alternate, machine
@@ -79,7 +79,7 @@ async def insert(connection: Connection, number: int) -> None:
 async def relayed(
     url: str, connections: list[Connection], more: str = "", stamps: bool = True
 ) -> AsyncIterator[Enqueue]:
-    for column in () if stamps else MEMORY_COLUMNS:
+    for column in () if stamps else STAMP_TYPES:
         await connections[0].execute(f"ALTER TABLE fencepost_source DROP COLUMN {column}")
     async with cluster(url, SOURCE.format(url=url) + more):
         yield insert

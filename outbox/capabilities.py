@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, cast
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from typing import Any, NamedTuple, cast
 
 from ..base.token import FencingToken
-from .resource import Attempt, Resource
+from .resource import Attempt, Found, Resource
+
+
+class Success(NamedTuple):
+    """A command that has succeeded according to the log, in ``incarnation`` and at ``position`` of its lane."""
+
+    operation_id: str
+    lane: str
+    incarnation: int
+    position: int
 
 
 class Capabilities:
@@ -30,6 +39,8 @@ class Capabilities:
     """Why the resource has no fence modes, and what to do instead."""
     revoke: Callable[[FencingToken], Coroutine[Any, Any, None]] | None = None
     """Cancels the work of a deposed leader."""
+    _has_ledger = False
+    """Whether :meth:`_look_up_successes` can tell which effects the target has lost. A claim may change it."""
 
     def remedy(self, error: str) -> str:
         """What an operator can do about an outcome's error; empty if nothing is known."""
@@ -50,6 +61,10 @@ class Capabilities:
     async def _rule_out(self, token: FencingToken, holder: str, attempt: Attempt) -> bool:
         """Make the target refuse this attempt and all earlier ones, should they still arrive. False if it cannot."""
         return False
+
+    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+        """For each success, whether the ledger still has it. NOT_APPLIED proves that its effect is lost. Read-only."""
+        return [Found.UNKNOWN] * len(successes)
 
     def take_over(self, previous: Any) -> None:
         """After a reload, keep state of the adapter of the same class that this one replaces.

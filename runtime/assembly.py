@@ -81,9 +81,9 @@ from .instances import InstanceRecorder
 from .machines import state_machines
 from .missing_machine import NoApplication, ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
+from .sources.agreement.records import Records
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
-from .sources.memory.records import Records
 
 _LOG = get_logger("fencepost")
 

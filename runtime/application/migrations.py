@@ -86,11 +86,11 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
         raise ConfigurationError(f"a source needs PostgreSQL or SQLite, not {dialect}")
     source = import_module(DIALECTS[dialect], __package__)
     if columns is None:  # Only PostgreSQL can add a column unless it exists.
-        script = source.SCHEMA + (source.MEMORY_MIGRATION if dialect == "postgresql" else "")
+        script = source.SCHEMA + (source.STAMP_MIGRATION if dialect == "postgresql" else "")
     else:  # Even a statement with IF NOT EXISTS would block the writers of an existing table.
         rows, fence = map(columns, TABLES)
         script = "" if rows and fence else source.SCHEMA
-        script += source.MEMORY_MIGRATION if fence and "serial" not in fence else ""
+        script += source.STAMP_MIGRATION if fence and "serial" not in fence else ""
     wrapper = _IF_PERMITTED if dialect == "postgresql" else "{}"
     return [*filter(None, script.split(";\n")), *map(wrapper.format, ledger.statements(dialect))]
 

@@ -25,7 +25,7 @@ from ..embedding.running_node import RunningNode, as_error
 from ..embedding.settings import NodeSettings
 from ..sources.ownership import check_claim, check_owner
 from ..sources.settings import create_table
-from ..sources.table import Memory, Owner
+from ..sources.table import Owner, SourceState
 from . import hosts
 from .outbox import Outbox
 from .runtimes import Runtime, runtime_on
@@ -251,7 +251,7 @@ class SingleNode:
             if len(node.status.voters) == 1:  # No other node can lead, so there is nothing to wait for.
                 node._started.server.loop.campaign()
 
-    def _check_claims(self, memories: dict[str, Memory], running: RunningNode) -> None:
+    def _check_claims(self, memories: dict[str, SourceState], running: RunningNode) -> None:
         """A lone voter begins every term itself, so a claim of a later term cannot come from its own log."""
         raft, directory = running.server.loop.raft, running.server.directory
         own = Owner(directory.cluster_id, directory.incarnation, raft.current_term)

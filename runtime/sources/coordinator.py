@@ -23,12 +23,12 @@ from ...raft.core.entry import Entry
 from ...raft.core.events import RoleChange
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from .agreement.exchange import Exchange
+from .agreement.guard import DispatchGuard
+from .agreement.records import Records
 from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
-from .memory.exchange import Exchange
-from .memory.guard import DispatchGuard
-from .memory.kept import KeptRows
-from .memory.records import Records
+from .kept import KeptRows
 from .relay import Progress, Relay
 from .submitter import BatchSubmitter
 from .table import Owner, Table, qualified

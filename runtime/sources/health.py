@@ -6,7 +6,7 @@ from ...base.units import SECOND
 from ...outbox.dispatch.health import HealthTracker
 from ...outbox.health.facts import Hold, SourceFacts
 from ...outbox.status import Cause, Health
-from .memory.exchange import Exchange
+from .agreement.exchange import Exchange
 from .relay import Progress
 from .table import Survey
 

@@ -12,29 +12,29 @@ from pathlib import Path
 
 from ...base.errors import ConfigurationError, FencepostError, WrongCluster
 from ...storage.directory.formatting import Identity
-from .memory.comparison import DEV_CLUSTER, Log, compare, is_overtaken
+from .agreement.comparison import DEV_CLUSTER, Log, compare, is_overtaken
 from .settings import SourceSettings
-from .table import Memory, Owner
+from .table import Owner, SourceState
 
 __all__ = ["DEV_CLUSTER", "check_claim", "check_owner"]
 
 _ANY_TERM = 2**63
 
 
-async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) -> Memory:
+async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) -> SourceState:
     """Read the source's side. Raises :class:`ConfigurationError` for another cluster or a later incarnation."""
     table = source.connector(os.environ)()
     try:
-        memory = await table.memory()
+        memory = await table.state()
     except FencepostError:
-        return Memory()  # The relay reports a database that is unavailable or has no table, and keeps trying.
+        return SourceState()  # The relay reports a database that is unavailable or has no table, and keeps trying.
     finally:
         await table.close()
     check_claim(source.name, memory, Owner(node.cluster_id, node.incarnation, _ANY_TERM), data_dir)
     return memory
 
 
-def check_claim(name: str, memory: Memory, own: Owner, data_dir: Path, written_ns: int = 0) -> None:
+def check_claim(name: str, memory: SourceState, own: Owner, data_dir: Path, written_ns: int = 0) -> None:
     """Raises :class:`ConfigurationError` if the table was claimed by another cluster, or after the token ``own``.
 
     ``written_ns`` is the time of the log's last entry.

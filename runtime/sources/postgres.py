@@ -26,11 +26,11 @@ from ...resources.postgres.connection import PostgresBounds, Session
 from .postgres_connection import SourceConnection
 from .postgres_schema import (
     HAS_KEPT,
-    HAS_MEMORY,
+    HAS_STAMP,
     IDLE_LOCK,
-    MEMORY_MIGRATION,
     MIGRATION,
     SCHEMA,
+    STAMP_MIGRATION,
     check_tables,
     create_tables,
 )
@@ -49,16 +49,16 @@ from .table import (
     NOT_DELETED,
     PRUNED_AT_ONCE,
     READ_OWNER,
+    RETRIED,
     SEIZE,
     STAMP_COLUMNS,
     TEXT_BYTES_MAX,
-    UNDEFINED,
     Kept,
     Location,
-    Memory,
     Owner,
     Row,
     Skipped,
+    SourceState,
     Stamp,
     Survey,
     TableChanged,
@@ -69,7 +69,7 @@ from .table import (
     read_refused,
 )
 
-__all__ = ["MEMORY_MIGRATION", "MIGRATION", "SCHEMA", "PostgresTable"]
+__all__ = ["MIGRATION", "SCHEMA", "STAMP_MIGRATION", "PostgresTable"]
 
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
@@ -106,8 +106,9 @@ _IS_MIGRATED = f"""(SELECT count(*) = {len(ADDED_COLUMNS)} FROM pg_attribute
 _ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM deadline) AS deadline,
     left(metadata::text, {METADATA_CHARACTERS_MAX + 1}) AS metadata,"""
 _ROW = f"""id, version, {{operation_id}}, {{resource}}, {{effect}}, {{lane}},
-    CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END{{added_texts}}"""
-_BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,{{added}}
+    CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END{{added_texts}}, created"""
+_CREATED = "coalesce(date_part('epoch', created_at), 0) AS created"
+_BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,{{added}} {_CREATED},
     sum(octet_length(payload::text)) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) AS total FROM fencepost_outbox o"""
 _FITS = f"total - octet_length(payload) < {BATCH_BYTES}"
 _ROWS_OF = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE
@@ -172,13 +173,13 @@ _KEEP = _DELETE_AND_STAMP.format(
     KEPT_COLUMNS, f"kept AS (INSERT INTO fencepost_kept (serial, {KEPT_COLUMNS}) SELECT $9::bigint, * FROM deleted),"
 )
 _OFFER = f"UPDATE fencepost_source SET offered = $4 WHERE {_IS_OWNER} RETURNING serial"
-_LAYOUT = f"""SELECT {HAS_MEMORY}, {HAS_KEPT} AND {_IS_MIGRATED}
+_LAYOUT = f"""SELECT {HAS_STAMP}, {HAS_KEPT} AND {_IS_MIGRATED}
     AND NOT row_security_active(to_regclass('fencepost_kept'))
     AND (SELECT bool_and(has_table_privilege(to_regclass('fencepost_kept'), needed))
         FROM unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) AS needed)"""
-_SELECT_KEPT = """SELECT id::bigint, 0 AS version, operation_id::text, resource::text, effect::text, lane::text,
-    payload::text,{added} error::text, coalesce(date_part('epoch', created_at), 0) AS created"""
-_KEPT = f"""SELECT {_ROW}, serial, error, created FROM (
+_SELECT_KEPT = f"""SELECT id::bigint, 0 AS version, operation_id::text, resource::text, effect::text, lane::text,
+    payload::text,{{added}} error::text, {_CREATED}"""
+_KEPT = f"""SELECT {_ROW}, serial, error FROM (
     SELECT *, sum(octet_length(payload)) OVER (ORDER BY id, serial ROWS UNBOUNDED PRECEDING) AS total FROM (
         ({_SELECT_KEPT}, serial FROM fencepost_kept WHERE serial + 0 > $4::bigint AND (id, serial) > (
             coalesce($6::bigint, (SELECT min(id + 0) FROM fencepost_kept WHERE serial > $4)), $7::bigint)
@@ -191,8 +192,8 @@ _PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial < $1 AND se
     RETURNING 1) SELECT count(*) >= {PRUNED_AT_ONCE} FROM pruned"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
-_RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(ARRAY(
-    SELECT id FROM fencepost_outbox WHERE {UNDEFINED} AND resource || chr(10) || effect IN {_NAMES}
+_RETRY_REFUSED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(ARRAY(
+    SELECT id FROM fencepost_outbox WHERE {RETRIED} AND resource || chr(10) || effect IN {_NAMES}
     LIMIT 50000 FOR UPDATE SKIP LOCKED)) RETURNING 1"""
 # "IS TRUE" makes the planner hash the names. With the statistics of an empty table it would join them in a loop.
 _FIRST_IDS = f"""SELECT {{}}, min(id + 0) FROM fencepost_outbox
@@ -203,7 +204,7 @@ _SURVEY = count_rows(_READY, "date_part('epoch', {due})", "date_part('epoch', cr
 @cache
 def _read(text: str, migrated: bool, query: str = _READ) -> str:
     texts = {name: text.format(name) for name in Row._fields}
-    added_texts = "".join(f", {texts[name]}" for name in ADDED_COLUMNS if migrated)
+    added_texts = "".join(f", {texts[name]}" if migrated else ", NULL::text" for name in ADDED_COLUMNS)
     return query.format(
         **texts, due="not_before" if migrated else _NEVER, added=_ADDED if migrated else "", added_texts=added_texts
     )
@@ -249,28 +250,28 @@ class PostgresTable:
     async def clear(self, table: str) -> None:
         await self._connection.fetch(f"DELETE FROM {table}")
 
-    async def memory(self) -> Memory:
+    async def state(self) -> SourceState:
         async with self._connection.transaction() as session:
-            return await self._memory(session)
+            return await self._state(session)
 
-    async def _memory(self, session: Session, lock: str = "") -> Memory:
+    async def _state(self, session: Session, lock: str = "") -> SourceState:
         await check_tables(session, self._name, self._connection.place)
         row = await session.fetchval(f"SELECT (SELECT to_json(s.*)::text FROM fencepost_source s {lock})")
         has_columns, can_keep = await session.fetchrow(_LAYOUT)
-        return Memory.of(row and json.loads(row), has_columns=has_columns, can_keep=can_keep)
+        return SourceState.of(row and json.loads(row), has_columns=has_columns, can_keep=can_keep)
 
-    async def claim(self, owner: Owner, effects: Collection[str], compared: Memory | None = None) -> None:
+    async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         self._owner = owner
         while True:
             async with self._connection.transaction() as session:
-                memory = await self._memory(session, "FOR UPDATE")
-                if compared not in (None, memory):
+                state = await self._state(session, "FOR UPDATE")
+                if compared not in (None, state):
                     raise TableChanged
                 self._migrated = await session.fetchval(f"SELECT {_IS_MIGRATED}")
                 await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
-                self.stamp, compared = memory.stamp, memory._replace(owner=owner)
+                self.stamp, compared = state.stamp, state._replace(owner=owner)
                 owner.check(await session.fetchrow(READ_OWNER))
-                if not await session.fetch(_RETRY_UNDEFINED, _json(effects)):
+                if not await session.fetch(_RETRY_REFUSED, _json(effects)):
                     return
 
     async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
@@ -322,6 +323,10 @@ class PostgresTable:
     async def last_id(self) -> int:
         return int((await self._connection.fetch(LAST_ID))[0][0])
 
+    async def created(self, row_ids: Collection[int]) -> dict[int, float]:
+        query = f"SELECT id::bigint, {_CREATED} FROM fencepost_outbox WHERE id = ANY($1::bigint[])"
+        return {row[0]: row[1] for row in await self._connection.fetch(query, list(row_ids))}
+
     def rewind(self) -> None:
         self._snapshot = None
 
@@ -356,7 +361,7 @@ class PostgresTable:
         query = _read(await self._connection.text_format(), True, _KEPT)
         position = (after.row.id, after.serial) if after else (None, 0)
         found = await self._connection.fetch(query, *_skip(Skipped()), since, list(offered), *position)
-        return [Kept(Row(*each[:-3]), *each[-3:]) for each in await self._connection.decode(found)]
+        return [Kept(Row(*each[:-2]), *each[-2:]) for each in await self._connection.decode(found)]
 
     async def prune(self, before: int) -> bool:
         [(more,)] = await self._connection.fetch(_PRUNE, before)

@@ -6,10 +6,10 @@ from ...base.errors import ConfigurationError
 from ...resources.postgres.connection import Session
 from .postgres_policies import restricted_table
 from .table import (
-    MEMORY_COLUMNS,
-    MEMORY_DEFINITIONS,
     OWNER_COLUMNS,
     POSTGRES_ADDED,
+    STAMP_DEFINITIONS,
+    STAMP_TYPES,
     Location,
     needs_migration,
     not_initialised,
@@ -50,7 +50,7 @@ CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (left(la
     WHERE error IS NOT NULL AND lane <> '';
 CREATE TABLE IF NOT EXISTS fencepost_source (
 {OWNER_COLUMNS},
-{MEMORY_DEFINITIONS}
+{STAMP_DEFINITIONS}
 );
 CREATE OR REPLACE FUNCTION fencepost_outbox_notify() RETURNS trigger LANGUAGE plpgsql
     AS $$ BEGIN NOTIFY fencepost_outbox; RETURN NULL; END $$;
@@ -65,12 +65,12 @@ ALTER TABLE fencepost_outbox
     ADD COLUMN deadline timestamptz,
     ADD COLUMN metadata text;
 """
-MEMORY_MIGRATION = _KEPT_TABLE + "".join(
-    f"ALTER TABLE fencepost_source ADD COLUMN IF NOT EXISTS {name} {kind};\n" for name, kind in MEMORY_COLUMNS.items()
+STAMP_MIGRATION = _KEPT_TABLE + "".join(
+    f"ALTER TABLE fencepost_source ADD COLUMN IF NOT EXISTS {name} {kind};\n" for name, kind in STAMP_TYPES.items()
 )
 
-HAS_MEMORY = f"""(SELECT count(*) = {len(MEMORY_COLUMNS)} FROM pg_attribute
-    WHERE attrelid = to_regclass('fencepost_source') AND attname IN {tuple(MEMORY_COLUMNS)})"""
+HAS_STAMP = f"""(SELECT count(*) = {len(STAMP_TYPES)} FROM pg_attribute
+    WHERE attrelid = to_regclass('fencepost_source') AND attname IN {tuple(STAMP_TYPES)})"""
 HAS_KEPT = """coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_kept'))
     = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_outbox')), false)"""
 """A table in a later schema of the search path would be that of another source."""
@@ -108,12 +108,12 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
     if migrate := needs_migration(source, await session.fetch(POSTGRES_ADDED)):
         await session.execute(MIGRATION)
     # Older tables work as they are, so a role that may not change them must still be able to start.
-    complete = await session.fetchval(f"SELECT {HAS_MEMORY} AND {HAS_KEPT}")
+    complete = await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT}")
     if not complete and (complete := await session.fetchval(_MAY_MIGRATE)):
         await session.execute(
             "SELECT set_config('search_path', $1 || ',' || current_setting('search_path'), true)", target
         )
-        await session.execute(MEMORY_MIGRATION)
+        await session.execute(STAMP_MIGRATION)
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
     return Location(f"{target}.fencepost_outbox", skipped, migrate, complete)
 

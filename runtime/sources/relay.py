@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
+from .agreement.exchange import Exchange
 from .cancellations import Cancellations
-from .memory.exchange import Exchange
 from .pace import Pace
 from .rows import command_of, marked, notes_of
 from .settings import as_source

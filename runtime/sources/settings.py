@@ -62,7 +62,7 @@ class SourceSettings(ABC):
     def migration(self, to: str = "0.3") -> str:
         """The SQL that adds what version 0.3 or 0.5 has added to the tables."""
         module = import_module(f".{self.kind}", __package__)
-        return str(module.MIGRATION if to == "0.3" else module.MEMORY_MIGRATION)
+        return str(module.MIGRATION if to == "0.3" else module.STAMP_MIGRATION)
 
 
 @dataclass(frozen=True, kw_only=True)

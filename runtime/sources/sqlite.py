@@ -29,23 +29,23 @@ from .table import (
     KEPT_COLUMNS,
     LAST_ID,
     LATEST_S,
-    MEMORY_COLUMNS,
-    MEMORY_DEFINITIONS,
     METADATA_CHARACTERS_MAX,
     NOT_DELETED,
     OWNER_COLUMNS,
     PRUNED_AT_ONCE,
     READ_OWNER,
+    RETRIED,
     SEIZE,
     SQLITE_ADDED,
+    STAMP_DEFINITIONS,
+    STAMP_TYPES,
     TEXT_BYTES_MAX,
-    UNDEFINED,
     Kept,
     Location,
-    Memory,
     Owner,
     Row,
     Skipped,
+    SourceState,
     Stamp,
     Survey,
     TableChanged,
@@ -84,7 +84,7 @@ CREATE TABLE IF NOT EXISTS fencepost_outbox (
     lane TEXT NOT NULL DEFAULT '' CHECK (typeof(lane) = 'text'),
     payload TEXT NOT NULL DEFAULT '{{}}',
     error TEXT,
-    created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
+    created_at TEXT NOT NULL DEFAULT (strftime('%Y-%m-%d %H:%M:%f', 'now')),
     not_before TEXT,
     deadline TEXT,
     metadata TEXT
@@ -93,7 +93,7 @@ CREATE INDEX IF NOT EXISTS fencepost_outbox_refused ON fencepost_outbox (resourc
 CREATE TABLE IF NOT EXISTS fencepost_source (
 {OWNER_COLUMNS},
     edits integer NOT NULL DEFAULT 0,
-{MEMORY_DEFINITIONS}
+{STAMP_DEFINITIONS}
 );
 CREATE TRIGGER IF NOT EXISTS fencepost_outbox_updated AFTER UPDATE ON fencepost_outbox
     WHEN OLD.error IS NOT NULL OR NEW.error IS NULL {_COUNT_EDIT}
@@ -101,8 +101,8 @@ CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_
     WHEN OLD.error IS NOT NULL {_COUNT_EDIT}
 {_KEPT_TABLE}"""
 MIGRATION = "".join(f"ALTER TABLE fencepost_outbox ADD COLUMN {name} TEXT;\n" for name in ADDED_COLUMNS)
-MEMORY_MIGRATION = _KEPT_TABLE + "".join(
-    f"ALTER TABLE fencepost_source ADD COLUMN {name} {kind};\n" for name, kind in MEMORY_COLUMNS.items()
+STAMP_MIGRATION = _KEPT_TABLE + "".join(
+    f"ALTER TABLE fencepost_source ADD COLUMN {name} {kind};\n" for name, kind in STAMP_TYPES.items()
 )
 
 # The not-before time in Unix seconds. Formats that only rows.py can read give a past time, and are not skipped.
@@ -114,16 +114,18 @@ _READY = f"""NOT (coalesce({{due}}, 0) BETWEEN :horizon AND {LATEST_S}
     AND resource || char(10) || lane NOT IN (SELECT value FROM json_each(:paused))
     AND (lane = '' OR NOT EXISTS (SELECT 1 FROM fencepost_outbox r INDEXED BY fencepost_outbox_refused
         WHERE r.error IS NOT NULL AND r.resource = o.resource AND r.lane = o.lane AND r.id < o.id))"""
-_SELECT = f"""SELECT id, operation_id, resource, effect, lane,
-    CASE WHEN length(CAST(payload AS BLOB)) <= {TEXT_BYTES_MAX} THEN payload END"""
-_SELECT_ADDED = _SELECT + "".join(
-    f", substr(CAST({name} AS TEXT), 1, {METADATA_CHARACTERS_MAX + 1})" for name in ADDED_COLUMNS
+_CREATED = "coalesce(julianday(created_at) - 2440587.5, 0) * 86400"
+_ROW = f"""SELECT id, operation_id, resource, effect, lane,
+    CASE WHEN length(CAST(payload AS BLOB)) <= {TEXT_BYTES_MAX} THEN payload END, {{}}, {{}}, {{}}, {_CREATED}"""
+_SELECT = _ROW.format(*("NULL" for _ in ADDED_COLUMNS))
+_SELECT_ADDED = _ROW.format(
+    *(f"substr(CAST({name} AS TEXT), 1, {METADATA_CHARACTERS_MAX + 1})" for name in ADDED_COLUMNS)
 )
 _READ = f"FROM fencepost_outbox o WHERE id > :after AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}"
 # Restoring a backup into the open file changes schema_version, and so does a migration.
 _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
-_RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
-    WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
+_RETRY_REFUSED = f"""UPDATE fencepost_outbox SET error = NULL
+    WHERE error IS NOT NULL AND {RETRIED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
 _CANCELLATIONS = f"SELECT id, operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
 _ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
 _READ_REFUSED = read_refused("{}")
@@ -133,7 +135,7 @@ _SURVEY = count_rows(_READY, "{due}", "(julianday(created_at) - 2440587.5) * 864
 _STAMP = """UPDATE fencepost_source
     SET history = ?, history_incarnation = ?, serial = max(serial, ?), unfinished = ?, taken = taken + ?"""
 _KEEP = f"INSERT INTO fencepost_kept (serial, {KEPT_COLUMNS}) SELECT ?, {KEPT_COLUMNS} FROM fencepost_outbox"
-_SELECT_KEPT = f"{_SELECT_ADDED}, {{}} AS serial, error, coalesce(julianday(created_at) - 2440587.5, 0) * 86400"
+_SELECT_KEPT = f"{_SELECT_ADDED}, {{}} AS serial, error"
 _KEPT = f"""{_SELECT_KEPT.format("serial")} FROM fencepost_kept WHERE +serial > :since AND (id, serial) > (:id, :serial)
     UNION ALL {_SELECT_KEPT.format(NOT_DELETED)} FROM fencepost_outbox o
     WHERE id IN (SELECT value FROM json_each(:offered)) AND (id, {NOT_DELETED}) > (:id, :serial)
@@ -152,11 +154,11 @@ def _is_migrated(database: sqlite3.Connection) -> bool:
     return len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS)
 
 
-def _memory(database: sqlite3.Connection, *, can_keep: bool = False) -> Memory:
+def _state(database: sqlite3.Connection, *, can_keep: bool = False) -> SourceState:
     cursor = database.execute("SELECT * FROM fencepost_source")
     rows, names = cursor.fetchall(), [name for name, *_ in cursor.description]
     row = dict(zip(names, rows[0], strict=True)) if rows else None
-    return Memory.of(row, has_columns=MEMORY_COLUMNS.keys() <= set(names), can_keep=can_keep)
+    return SourceState.of(row, has_columns=STAMP_TYPES.keys() <= set(names), can_keep=can_keep)
 
 
 class _Connection(SqliteConnection):
@@ -203,8 +205,8 @@ class SqliteTable:
             if migrate := needs_migration(self._name, database.execute(SQLITE_ADDED).fetchall()):
                 for statement in MIGRATION.splitlines():
                     database.execute(statement)
-            if _memory(database).stamp is None:
-                for statement in MEMORY_MIGRATION.split(";\n"):
+            if _state(database).stamp is None:
+                for statement in STAMP_MIGRATION.split(";\n"):
                     database.execute(statement)
             return migrate
 
@@ -220,29 +222,29 @@ class SqliteTable:
     async def clear(self, table: str) -> None:
         await self._transact(lambda each: each.execute(f"DELETE FROM {table}").close(), write=True)
 
-    def _memory(self, database: sqlite3.Connection) -> Memory:
+    def _state(self, database: sqlite3.Connection) -> SourceState:
         if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():
             raise not_initialised(self._name, f"{self._path} has no outbox table")
         has_table = bool(database.execute("PRAGMA table_info(fencepost_kept)").fetchall())
-        return _memory(database, can_keep=has_table and _is_migrated(database))
+        return _state(database, can_keep=has_table and _is_migrated(database))
 
-    async def memory(self) -> Memory:
-        return await self._transact(self._memory, write=False)
+    async def state(self) -> SourceState:
+        return await self._transact(self._state, write=False)
 
     def _check(self, database: sqlite3.Connection) -> None:
-        owner, stamp, *_ = _memory(database)
+        owner, stamp, *_ = _state(database)
         self._owner.check(owner)
         check_serial(self.stamp, stamp.serial if stamp else None)
 
-    async def claim(self, owner: Owner, effects: Collection[str], compared: Memory | None = None) -> None:
+    async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         def work(database: sqlite3.Connection) -> Stamp | None:
-            memory = self._memory(database)
-            if compared not in (None, memory):
+            state = self._state(database)
+            if compared not in (None, state):
                 raise TableChanged
             database.execute(SEIZE if compared and compared.owner else CLAIM, dict(zip("123", owner, strict=True)))
             owner.check(database.execute(READ_OWNER).fetchone())
-            database.execute(_RETRY_UNDEFINED, (json.dumps(list(effects)),))
-            return memory.stamp
+            database.execute(_RETRY_REFUSED, (json.dumps(list(effects)),))
+            return state.stamp
 
         self._owner = owner
         self.stamp = await self._transact(work, write=True)
@@ -299,6 +301,10 @@ class SqliteTable:
     async def last_id(self) -> int:
         return await self._transact(lambda each: int(each.execute(LAST_ID).fetchone()[0]), write=False)
 
+    async def created(self, row_ids: Collection[int]) -> dict[int, float]:
+        query = f"SELECT id, {_CREATED} FROM fencepost_outbox WHERE id IN (SELECT value FROM json_each(?))"
+        return await self._transact(lambda each: dict(each.execute(query, (json.dumps(list(row_ids)),))), write=False)
+
     def rewind(self) -> None:
         self._fingerprint = None
 
@@ -320,7 +326,7 @@ class SqliteTable:
             database.execute(f"DELETE FROM fencepost_outbox {listed}", (json.dumps(deleted),))
             marks = [(error, row.id) for row, error in refused if row.id in unchanged]
             database.executemany("UPDATE fencepost_outbox SET error = ? WHERE id = ?", marks)
-            return unchanged, _memory(database).stamp if stamp else self.stamp
+            return unchanged, _state(database).stamp if stamp else self.stamp
 
         settled, self.stamp = await self._unless_busy(work) or (set(), self.stamp)
         return settled
@@ -349,7 +355,7 @@ class SqliteTable:
         row_id, serial = (after.row.id, after.serial) if after else (FIRST_ID, 0)
         parameters = _parameters(Skipped(), since=since, offered=json.dumps(list(offered)), id=row_id, serial=serial)
         found, _ = await self._transact(lambda each: self._fetch(each.execute(_KEPT, parameters)), write=False)
-        return [Kept(Row(each[0], 0, *each[1:-3]), *each[-3:]) for each in found]
+        return [Kept(Row(each[0], 0, *each[1:-2]), *each[-2:]) for each in found]
 
     async def prune(self, before: int) -> bool:
         return await self._unless_busy(lambda each: each.execute(_PRUNE, (before,)).rowcount) == PRUNED_AT_ONCE

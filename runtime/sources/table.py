@@ -39,7 +39,10 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
 """``SQLITE_ADDED`` and ``POSTGRES_ADDED`` are queries that list which of ``ADDED_COLUMNS`` the table has."""
 
-UNDEFINED = f"error LIKE '{NotFound.code}:%'"
+EFFECT_LOST = "EFFECT_LOST"
+"""The code in the error of a row that has come back, and whose command waits to be executed again."""
+RETRIED = f"(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%')"
+"""The refusals whose cause lies in the cluster and not in the row. Each claim clears them."""
 CANCELLATION = ("", "cancel")
 """The resource and the effect of a row that cancels a command. No resource has that name, so old versions refuse it."""
 CANCELLED = "CANCELLED: "
@@ -51,14 +54,14 @@ OWNER_COLUMNS = """\
     cluster text NOT NULL,
     incarnation bigint NOT NULL,
     term bigint NOT NULL"""
-MEMORY_COLUMNS = {
+STAMP_TYPES = {
     "history": "text NOT NULL DEFAULT ''",
     **dict.fromkeys(("history_incarnation", "serial", "unfinished", "taken"), "bigint NOT NULL DEFAULT 0"),
     "offered": "text NOT NULL DEFAULT '[]'",
 }
-"""The columns of ``fencepost_source`` that were added in 0.5.0: a :class:`Stamp`, and ``Memory.offered``."""
-MEMORY_DEFINITIONS = ",\n".join(f"    {name} {kind}" for name, kind in MEMORY_COLUMNS.items())
-STAMP_COLUMNS = ", ".join(list(MEMORY_COLUMNS)[:5])
+"""The columns of ``fencepost_source`` that were added in 0.5.0: a :class:`Stamp`, and ``SourceState.offered``."""
+STAMP_DEFINITIONS = ",\n".join(f"    {name} {kind}" for name, kind in STAMP_TYPES.items())
+STAMP_COLUMNS = ", ".join(list(STAMP_TYPES)[:5])
 KEPT_COLUMNS = "id, operation_id, resource, effect, lane, payload, error, created_at, not_before, deadline, metadata"
 NOT_DELETED = 2**63 - 1
 """Stands for the serial of a row that may have been taken, and is still in the outbox table."""
@@ -90,7 +93,7 @@ class Owner(NamedTuple):
 
 
 class Stamp(NamedTuple):
-    """What a source records of the log that it serves (see ``memory.comparison``)."""
+    """What a source records of the log that it serves (see ``agreement.stamps``)."""
 
     history: str = ""
     incarnation: int = 0
@@ -100,7 +103,7 @@ class Stamp(NamedTuple):
     """How many rows have been deleted with stamps. The table counts them itself."""
 
 
-class Memory(NamedTuple):
+class SourceState(NamedTuple):
     """The source's side of a comparison."""
 
     owner: Owner | None = None
@@ -111,12 +114,12 @@ class Memory(NamedTuple):
     """With ``keep_rows``, the ids of the rows that may have been taken and not deleted."""
 
     @classmethod
-    def of(cls, row: Mapping[str, Any] | None, *, has_columns: bool, can_keep: bool) -> Memory:
+    def of(cls, row: Mapping[str, Any] | None, *, has_columns: bool, can_keep: bool) -> SourceState:
         """``row`` is that of ``fencepost_source``."""
         owner = Owner(*(row[name] for name in Owner._fields)) if row else None
         if not row or not has_columns:
             return cls(owner, Stamp() if has_columns else None, has_columns and can_keep)
-        *stamp, offered = (row[name] for name in MEMORY_COLUMNS)
+        *stamp, offered = (row[name] for name in STAMP_TYPES)
         return cls(owner, Stamp(*stamp), can_keep, json.loads(offered))
 
 
@@ -143,6 +146,8 @@ class Row(NamedTuple):
     not_before: str | None = None
     deadline: str | None = None
     metadata: str | None = None
+    created_s: float = 0.0
+    """When the row was inserted. An older database gives out a row id again, but not with the same time."""
 
     @property
     def is_cancellation(self) -> bool:
@@ -156,7 +161,6 @@ class Kept(NamedTuple):
     serial: int
     """The serial of the stamp with which it was deleted, or ``NOT_DELETED``."""
     error: str | None
-    created_s: float
 
 
 class Location(NamedTuple):
@@ -270,10 +274,10 @@ class Table(Protocol):
     async def clear(self, table: str) -> None:
         """Delete all rows of ``fencepost_outbox`` or ``fencepost_source``, in a test's database."""
 
-    async def memory(self) -> Memory:
+    async def state(self) -> SourceState:
         """Works without calling :meth:`claim` first."""
 
-    async def claim(self, owner: Owner, effects: Collection[str], compared: Memory | None = None) -> None:
+    async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown.
 
         The claim in ``compared`` is replaced even if it is higher. Raises :class:`TableChanged` if that is outdated.
@@ -298,6 +302,9 @@ class Table(Protocol):
     async def last_id(self) -> int:
         """The highest row id, or 0."""
 
+    async def created(self, row_ids: Collection[int]) -> dict[int, float]:
+        """``Row.created_s`` of those of these rows that exist. Works without :meth:`claim`."""
+
     def rewind(self) -> None:
         """Make the next read start at the first row."""
 
@@ -310,7 +317,7 @@ class Table(Protocol):
         """
 
     async def offer(self, row_ids: Collection[int]) -> None:
-        """Store ``Memory.offered``."""
+        """Store ``SourceState.offered``."""
 
     async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
         """The next batch, in id order, of the rows kept after the stamp ``since`` and the ready ``offered`` ones."""

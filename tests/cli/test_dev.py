@@ -14,7 +14,7 @@ import pytest
 from fencepost.cli.commands.processes.dev_sources import is_of_kept_directory
 from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.runtime.sources.table import Memory, Owner, Stamp
+from fencepost.runtime.sources.table import Owner, SourceState, Stamp
 
 from ..ledger import sqlite_ledger
 from ..waiting import eventually
@@ -225,4 +225,4 @@ def test_throw_away_node_follows_its_like_but_not_a_kept_directory(dev, tmp_path
 
 @pytest.mark.parametrize(("stamp", "kept"), [(None, False), (Stamp(), False), (Stamp("history"), True)])
 def test_claim_of_an_earlier_release_is_of_a_kept_directory_once_it_has_a_stamp(stamp, kept):
-    assert is_of_kept_directory(Memory(owner=Owner("dev", 1_790_000_000_123, 1), stamp=stamp)) == kept
+    assert is_of_kept_directory(SourceState(owner=Owner("dev", 1_790_000_000_123, 1), stamp=stamp)) == kept

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from ....api.cluster import AcceptLoss
+from ....api.losses import AcceptLoss
 from ....api.method import to_wire
 from ...app import Session, subcommand
 

@@ -18,7 +18,7 @@ from contextlib import suppress
 from ....base.errors import ConfigurationError, FencepostError
 from ....runtime.sources.ownership import DEV_CLUSTER
 from ....runtime.sources.settings import SourceSettings, SqliteSource, create_table
-from ....runtime.sources.table import Memory
+from ....runtime.sources.table import SourceState
 from ....storage.directory.formatting import Identity
 from ...app import Session
 
@@ -32,7 +32,7 @@ def new_identity(*, kept: bool) -> Identity:
     return Identity(DEV_CLUSTER, time.time_ns() // 1_000_000 * _STEP + kept, "n1", os.urandom(16).hex(), ("n1",))
 
 
-def is_of_kept_directory(memory: Memory) -> bool:
+def is_of_kept_directory(memory: SourceState) -> bool:
     if (owner := memory.owner) is None or owner.cluster != DEV_CLUSTER:
         return False
     if owner.incarnation < _FIRST_MARKED:  # Those releases wrote no stamps, so this directory has outlived an upgrade.
@@ -55,11 +55,11 @@ async def prepare_sources(session: Session, sources: Iterable[SourceSettings], *
             session.render.notice(f"Created the database {new} for source {source.name!r}")
 
 
-async def _memory_of(source: SourceSettings) -> Memory:
+async def _memory_of(source: SourceSettings) -> SourceState:
     table = source.connector(os.environ)()
     try:
         with suppress(FencepostError):  # There is no table yet, or creating it will report the problem.
-            return await table.memory()
-        return Memory()
+            return await table.state()
+        return SourceState()
     finally:
         await table.close()

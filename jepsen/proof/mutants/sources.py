@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ....runtime.sources.memory import comparison
-from ....runtime.sources.memory.guard import DispatchGuard
-from ....runtime.sources.memory.kept import KeptRows
-from ....runtime.sources.memory.records import Records
+from ....runtime.sources.agreement import comparison
+from ....runtime.sources.agreement.guard import DispatchGuard
+from ....runtime.sources.agreement.records import Records
+from ....runtime.sources.kept import KeptRows
 from .mutant import mutants_of
 
 _mutant = mutants_of("outbox")

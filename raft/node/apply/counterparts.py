@@ -1,7 +1,7 @@
 """What the log records about its counterparts: the sources and fences that also remember a part of its history.
 
-The leader decides what a record says (``runtime/sources/memory``), and the cluster's state machine only stores it. The
-field names are part of the format.
+The leader decides what a record says (``runtime/sources/agreement``), and the cluster's state machine only stores it.
+The field names are part of the format.
 """
 
 from __future__ import annotations
@@ -9,6 +9,9 @@ from __future__ import annotations
 from enum import StrEnum
 
 from msgspec import Struct
+
+STAMPS_LEVEL = 5
+"""The feature level from which the log holds these records."""
 
 
 class Loss(StrEnum):

@@ -13,7 +13,7 @@ import pytest
 from fencepost import ScopeToken, add_tables, enqueue
 from fencepost.guards import guard
 from fencepost.runtime.application.migrations import DROP_TABLES
-from fencepost.runtime.sources.table import MEMORY_COLUMNS
+from fencepost.runtime.sources.table import STAMP_TYPES
 
 from ...servers.postgres import login_role
 from ...waiting import eventually_async
@@ -105,13 +105,13 @@ def test_dropping_some_tables_keeps_the_commands(shop, initialised, engine, meta
 
 def as_in_0_4(shop):
     shop.execute("DROP TABLE fencepost_kept")
-    for column in MEMORY_COLUMNS:
+    for column in STAMP_TYPES:
         shop.execute(f"ALTER TABLE fencepost_source DROP COLUMN {column}")
     shop.insert(1)
 
 
 def assert_upgraded(shop):
-    shop.execute(f"SELECT {', '.join(MEMORY_COLUMNS)} FROM fencepost_source")
+    shop.execute(f"SELECT {', '.join(STAMP_TYPES)} FROM fencepost_source")
     shop.execute(f"SELECT 1 FROM fencepost_kept, fencepost{'.' if shop.url else '_'}operations")
     assert shop.errors() == [None]
 

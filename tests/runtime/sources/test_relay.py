@@ -180,7 +180,7 @@ async def test_cancellation_during_a_rollback_is_not_lost(shop):
         with pytest.raises(asyncio.CancelledError):
             await asyncio.create_task(fail(table._connection))
         assert session.driver.is_closed()  # Otherwise its transaction might stay open.
-        assert (await table.memory()).owner is None
+        assert (await table.state()).owner is None
 
 
 @pytest.mark.endure

@@ -9,19 +9,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 
-from ....base.errors import CommandInvalid, NotLeader
-from ....base.logs import get_logger
-from ....outbox.dispatch.proposing import propose
-from ....outbox.dispatch.tenure import Tenure
-from ....outbox.service.submissions import ClientService
-from ....outbox.state.codec import Cancel, Command, OutboxEntry, Resolve, Tick, encode, with_metadata
-from ....outbox.state.machine import OutboxMachine
-from ....outbox.state.transitions import Finding
-from ....raft.node.loop import RaftLoop
-from ..cancellations import PROPOSED_AT_ONCE, Cancellations
-from ..rows import command_of, notes_of
-from ..table import CANCELLED, NOT_DELETED, Kept, Table, run_on
-from .records import LEVEL
+from ...base.errors import CommandInvalid, NotLeader
+from ...base.logs import get_logger
+from ...outbox.dispatch.proposing import propose
+from ...outbox.dispatch.tenure import Tenure
+from ...outbox.service.submissions import ClientService
+from ...outbox.state.codec import Cancel, Command, OutboxEntry, Resolve, Tick, encode, with_metadata
+from ...outbox.state.machine import OutboxMachine
+from ...outbox.state.transitions import Finding
+from ...raft.node.apply.counterparts import STAMPS_LEVEL
+from ...raft.node.loop import RaftLoop
+from .cancellations import PROPOSED_AT_ONCE, Cancellations
+from .rows import command_of, notes_of
+from .table import CANCELLED, NOT_DELETED, Kept, Table, run_on
 
 _LOG = get_logger("fencepost.sources")
 
@@ -83,7 +83,7 @@ class KeptRows:
     async def _end_if_never_due(self, cancels: Sequence[Kept]) -> None:
         """The old cluster had applied a cancellation by the time in its serial. A command due later has never run."""
         notes, token, entries = self._notes(cancels), self._tenure.token, list[OutboxEntry]()
-        for kept in cancels if self._machine.level >= LEVEL else ():
+        for kept in cancels if self._machine.level >= STAMPS_LEVEL else ():
             command = self._machine.by_id.get(name := kept.row.operation_id)
             if command and name in notes and not command.attempt and kept.serial < command.not_before_ns:
                 # The second entry counts only for a command that its mark has put in doubt.
@@ -124,7 +124,7 @@ class KeptRows:
         except CommandInvalid:
             return None
         # The command has been due since its row was written, and its horizon must count from then.
-        since_ns = min(int(kept.created_s * 1e9), kept.serial, self._loop.cluster_time_ns())
+        since_ns = min(int(kept.row.created_s * 1e9), kept.serial, self._loop.cluster_time_ns())
         since_ns = max(min(since_ns, command.deadline_ns - 1) if command.deadline_ns else since_ns, 1)
         due = Command(*command[:5], max(command.not_before_ns, since_ns), command.deadline_ns)
         command = with_metadata(due, command.metadata or None)

@@ -13,8 +13,8 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
-from ....api.cluster import Accepted, AcceptLoss, DisagreementStatus
 from ....api.handlers.levels import FeatureLevels
+from ....api.losses import Accepted, AcceptLoss, DisagreementStatus
 from ....api.method import serves
 from ....base.errors import NotFound, NotLeader, OperationIdReused
 from ....base.logs import get_logger

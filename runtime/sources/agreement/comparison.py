@@ -19,7 +19,7 @@ from typing import NamedTuple
 from ....base.errors import WrongCluster
 from ....base.values import suggested
 from ....raft.node.apply.counterparts import Counterpart, Disagreement, Loss
-from ..table import Memory, Owner, Stamp
+from ..table import Owner, SourceState, Stamp
 
 DEV_CLUSTER = "dev"
 """The cluster id of every node that ``fencepost dev`` founds."""
@@ -43,7 +43,7 @@ class Log(NamedTuple):
     """How many of the source's kept rows it has read again."""
 
 
-def compare(name: str, source: Memory, log: Log) -> Disagreement | None:
+def compare(name: str, source: SourceState, log: Log) -> Disagreement | None:
     """What one side has forgotten, if anything. Raises :class:`WrongCluster` for the table of another cluster."""
     owner, stamp, record = source.owner, source.stamp or Stamp(), log.record
     if owner and owner.cluster not in ("", log.owner.cluster):
@@ -99,11 +99,11 @@ def foreign_token(subject: str, name: str, token: str, incarnation: int, log: Lo
     )
 
 
-def is_overtaken(source: Memory, owner: Owner) -> bool:
+def is_overtaken(source: SourceState, owner: Owner) -> bool:
     return source.owner is not None and source.owner.cluster == owner.cluster and source.owner > owner
 
 
-def follows_restore(source: Memory, log: Log) -> bool:
+def follows_restore(source: SourceState, log: Log) -> bool:
     """Whether the log was restored or recovered since it last served this source."""
     if not source.owner or not source.stamp:
         return False
@@ -115,7 +115,7 @@ def follows_restore(source: Memory, log: Log) -> bool:
     return restored and not is_overtaken(source, log.owner) and not _is_new_dev(source, log)
 
 
-def _is_new_dev(source: Memory, log: Log) -> bool:
+def _is_new_dev(source: SourceState, log: Log) -> bool:
     """Each new directory of ``fencepost dev`` has a higher incarnation, and is meant to forget the earlier ones."""
     is_dev = log.owner.cluster == DEV_CLUSTER and log.owner.incarnation >= _FIRST_DEV_INCARNATION
     return is_dev and not log.record.history and not is_overtaken(source, log.owner)

@@ -15,12 +15,12 @@ from fencepost.outbox.state import retention
 from fencepost.raft.core.events import Role
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.runtime.sources import coordinator
-from fencepost.runtime.sources.memory import exchange, guard
-from fencepost.runtime.sources.memory.comparison import Log, compare
-from fencepost.runtime.sources.memory.exchange import Exchange
-from fencepost.runtime.sources.memory.kept import KeptRows
+from fencepost.runtime.sources.agreement import exchange, guard
+from fencepost.runtime.sources.agreement.comparison import Log, compare
+from fencepost.runtime.sources.agreement.exchange import Exchange
+from fencepost.runtime.sources.kept import KeptRows
 from fencepost.runtime.sources.sqlite import SqliteTable
-from fencepost.runtime.sources.table import MEMORY_COLUMNS, Memory, Owner, Stamp
+from fencepost.runtime.sources.table import STAMP_TYPES, Owner, SourceState, Stamp
 
 from ...cli.running import run
 from ...waiting import eventually_async
@@ -101,7 +101,7 @@ def put_back(shop, table):
 
 def as_in_0_4(shop):
     shop.execute("DROP TABLE fencepost_kept")
-    for name in MEMORY_COLUMNS:
+    for name in STAMP_TYPES:
         shop.execute(f"ALTER TABLE fencepost_source DROP COLUMN {name}")
 
 
@@ -226,7 +226,7 @@ async def test_first_leader_waits_for_the_comparison_but_not_for_a_silent_source
     async def silence(self):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(SqliteTable, "memory", silence)
+    monkeypatch.setattr(SqliteTable, "state", silence)
     monkeypatch.setattr(guard, "FIRST_ANSWER_S", 1000)
     async with shop.node():
         for name in "abcde":
@@ -385,7 +385,7 @@ async def test_restore_reads_the_kept_rows_of_a_table_that_was_released_meanwhil
 
 @pytest.mark.parametrize(("incarnation", "halted"), [(1, True), (1_800_000_000, False)])
 def test_cluster_that_an_operator_has_named_dev_is_compared_like_any_other(incarnation, halted):
-    source = Memory(Owner("dev", 1, 1), Stamp("first", 1, serial=9, unfinished=3))
+    source = SourceState(Owner("dev", 1, 1), Stamp("first", 1, serial=9, unfinished=3))
     found = compare("shop", source, Log(Owner("dev", incarnation, 1)))
     assert bool(found and found.halts) == halted
 
@@ -550,7 +550,7 @@ async def test_printed_migration_completes_old_tables(shop):
     words = "source", "init", "shop", "--config", str(shop.folder / "shared.toml"), "--sql", "--upgrade-from", "0.4"
     (shop.execute if shop.url else shop.connection.executescript)((await asyncio.to_thread(run, *words)).stdout)
     async with shop.table() as table:
-        assert (await table.memory()).can_keep
+        assert (await table.state()).can_keep
 
 
 @only_postgres

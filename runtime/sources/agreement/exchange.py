@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from ....base.errors import ConfigurationError, NotLeader
 from ....outbox.dispatch.tenure import Tenure
 from ....raft.node.apply.counterparts import Counterpart, Loss
-from ..table import Memory, Owner, Row, Stamp, Table, TableChanged, run_on
+from ..kept import KeptRows
+from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, run_on
 from .comparison import Log, compare, follows_restore, is_overtaken
-from .kept import KeptRows
 from .records import LEVEL_POLL_S, Records, source_key
 
 T = TypeVar("T")
@@ -62,7 +62,7 @@ class Exchange:
     async def begin(self, table: Table, owner: Owner, effects: Collection[str]) -> None:
         """Compare the two sides, and claim the table. Raises a ``FencepostError`` if no row may be taken."""
         try:
-            memory = await table.memory()
+            memory = await table.state()
             log = await self._on_node(self._log, memory)
             if restored := follows_restore(memory, log):
                 await table.claim(owner, effects, memory)  # The old cluster must take no more rows from here on.
@@ -120,7 +120,7 @@ class Exchange:
             if await self._on_node(self.is_outdated):
                 await self.settle(table, [], [], await self.issue(table, 0))
         if self.keep_ns and self._stamps and now >= self._prune_at:
-            if not self._keeps and (await table.memory()).can_keep:
+            if not self._keeps and (await table.state()).can_keep:
                 raise TableChanged
             more = self._keeps and await table.prune(self._now_ns() - self.keep_ns)
             self._prune_at = now if more else now + PRUNE_S
@@ -149,7 +149,7 @@ class Exchange:
         applied = self._records.applied.get(self._key, Counterpart())
         return applied.confirmed >= self._records.latest(self._key).confirmed
 
-    async def _log(self, memory: Memory) -> Log:
+    async def _log(self, memory: SourceState) -> Log:
         records, stamp = self._records, memory.stamp or Stamp()
         while (stamp.history or self.keep_ns) and records.level_is_rising():  # noqa: ASYNC110 - rare and brief
             await asyncio.sleep(LEVEL_POLL_S)
@@ -173,7 +173,7 @@ class Exchange:
         served = self._key in records.applied if not stamp.history else record.history == stamp.history
         return records.log(self._tenure, record, has_served=served or records.has_work_from_before(stamp.serial))
 
-    async def _compare(self, memory: Memory, log: Log) -> bool:
+    async def _compare(self, memory: SourceState, log: Log) -> bool:
         """Record what the comparison finds, and return whether that is nothing. Raises if no row may be taken."""
         records, latest = self._records, self._records.latest(self._key)
         self._check_current()
@@ -204,7 +204,7 @@ class Exchange:
             raise ConfigurationError(halt.message, next_step=halt.remedy)
         return found is None
 
-    def _plan(self, memory: Memory) -> None:
+    def _plan(self, memory: SourceState) -> None:
         self._stamps = memory.stamp is not None and self._records.replicated
         self._keeps = self._stamps and memory.can_keep and bool(self.keep_ns)
         self._stored, self._refresh_at, self.missing_migration = (), 0, ""

@@ -1,0 +1,118 @@
+"""Admin methods that list, repair and accept what was lost when the log or a database went back in time."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+from ..base.principal import READ, Principal
+from ..base.replies import Int64
+from ..outbox.state.command_state import CommandState
+from ..raft.reports import Consistency
+from .method import Query, QueryReply, Timed, change, method
+
+LISTED_MAX = 1000
+"""The most commands that one reply lists."""
+
+
+class LostCommand(Struct):
+    """A command whose `row` or `cancellation` the source `name` has lost, or whose `effect` the resource `name` has.
+
+    The follow-up of a command whose row is lost is listed like that command, which `follows` names. `held` says that
+    the command is unfinished and waits for an operator. `row_lost` also appears with a lost effect, which is then not
+    executed again unless it is named.
+    """
+
+    id: str
+    lost: str
+    name: str
+    resource: str
+    effect: str
+    lane: str
+    state: CommandState
+    follows: str | None
+    row_lost: bool
+    held: bool
+    accepted: bool
+
+
+class LossPage(QueryReply):
+    """One page, which may be short or empty even if more follow. `next_after` is 0 on the last page."""
+
+    commands: list[LostCommand]
+    next_after: Int64
+
+
+@method("cluster.losses", READ, Consistency.LINEARIZABLE)
+class ListLosses(Query[LossPage], kw_only=True):
+    """List what the source or resource `name` has lost, or what all have. `accepted` adds the accepted losses."""
+
+    name: str = ""
+    lost: Literal["", "row", "cancellation", "effect"] = ""
+    accepted: bool = False
+    limit: int = 100
+    after: int = 0
+
+
+class DisagreementStatus(Struct):
+    """What the log or its `subject`, a source or a resource, has forgotten, and whether the cluster `halts` for it."""
+
+    subject: str
+    name: str
+    message: str
+    remedy: str
+    halts: bool
+
+
+class Accepted(Struct):
+    """`forgotten` lists the sources that are no longer defined, and no longer missed.
+
+    `unfinished` counts the held commands that now run or are cancelled, and `commands` has the first 1,000 of their
+    ids.
+    """
+
+    accepted: list[DisagreementStatus]
+    forgotten: list[str]
+    unfinished: int = 0
+    commands: list[str] = []
+
+
+@change("cluster.accept", idempotent=True)
+class AcceptLoss(Timed[Accepted]):
+    """End the log's disagreements with the source or resource `name`, or with all. What was lost stays lost.
+
+    Unfinished commands whose rows are lost run, or with `cancel` are cancelled without follow-ups.
+    """
+
+    name: str = ""
+    note: str = ""
+    by: str = ""
+    cancel: bool = False
+
+    def sent_by(self, principal: Principal) -> None:
+        self.by = str(principal)
+
+
+class Redone(Struct):
+    """`redone` counts the commands that are executed again, and `commands` has the first 1,000 of their ids.
+
+    `skipped` counts those that were left out because their rows are lost too.
+    """
+
+    redone: int
+    commands: list[str]
+    skipped: int
+
+
+@change("cluster.redo", idempotent=True)
+class RedoEffects(Timed[Redone]):
+    """Execute the commands again whose effects `resource` has lost: those in `ids`, or all whose rows are not lost."""
+
+    resource: str
+    ids: tuple[str, ...] = ()
+    note: str = ""
+    by: str = ""
+
+    def sent_by(self, principal: Principal) -> None:
+        self.by = str(principal)
