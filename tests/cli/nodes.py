@@ -237,6 +237,8 @@ class Tap:
         """Request parameters to drop, to simulate nodes of an older version that do not know them."""
         self.rewrite: dict[str, Callable[[Any], Any]] = {}
         """For each method, a function that edits the reply, to simulate states that are too brief to catch."""
+        self.served: dict[str, Callable[[dict[str, Any]], Any]] = {}
+        """For each method, a function of the parameters that replies in place of the node."""
 
     def sent(self, *methods: str) -> list[dict[str, Any]]:
         return [parameters for _, method, parameters in self.calls if method in methods]
@@ -265,6 +267,8 @@ class _Tapped:
         tap.calls.append((self._node, method, parameters))
         if method in tap.refused:
             connection.reply_error(request_id, tap.refused[method])
+        elif method in tap.served:
+            connection.reply(request_id, tap.served[method](parameters))
         elif self._node not in tap.frozen:
             seen = {key: value for key, value in parameters.items() if key not in tap.ignored}
             seen |= {"timeout_s": tap.node_timeouts_s[method]} if method in tap.node_timeouts_s else {}

@@ -63,7 +63,7 @@ SPECIFIED = {
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
     "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
-    "cluster upgrade", "cluster accept", "source init", "dev", "definitions",
+    "cluster upgrade", "cluster accept", "cluster losses", "cluster redo", "source init", "dev", "definitions",
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release",

@@ -1,0 +1,137 @@
+"""``fencepost cluster losses|redo|accept``: what was lost when the log or a database went back in time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal
+
+import click
+
+from ....api.losses import LISTED_MAX, AcceptLoss, ListLosses, LostCommand, RedoEffects
+from ....api.method import to_wire
+from ....api.status import GetStatus
+from ....base.values import suggested
+from ....raft.core.level import LevelTooLow
+from ....transport.client.api import Client
+from ...app import Session, subcommand
+from ...output import Column, Columns, Renderer
+from ..completers import resource_names
+
+TABLE_ROWS = 100
+"""The default length of a table. The other formats are complete by default, because programs act on them."""
+CANCEL_LEVEL = 6
+
+_note_option = click.option("--note", default="", help="The reason, for the log and the audit.")
+
+
+@subcommand(
+    examples=("fencepost cluster losses", "fencepost cluster losses ledger --lost row -o jsonl"),
+    short_help="List the commands whose rows or effects a database has lost.",
+    help="List the commands whose rows, cancellations or effects the source or resource NAME has lost, or those of "
+    "all. A held command does not start until you run 'cluster accept'. 'cluster redo' repairs lost effects.",
+)
+@click.argument("name", default="", metavar="[NAME]")
+@click.option("--lost", type=click.Choice(["row", "cancellation", "effect"]), help="Only this kind of loss.")
+@click.option("--accepted", is_flag=True, help="Also list the losses that were accepted.")
+@click.option(
+    "-n", "--limit", type=click.IntRange(1), help=f"At most this many. Default: {TABLE_ROWS} in a table, otherwise all."
+)
+@click.option("--after", type=click.IntRange(0), default=0, help="Continue where an earlier list ended.")
+def losses(
+    session: Session,
+    name: str,
+    lost: Literal["row", "cancellation", "effect"] | None,
+    accepted: bool,
+    limit: int | None,
+    after: int,
+) -> None:
+    render = session.render
+    query = ListLosses(name=name, lost=lost or "", accepted=accepted, after=after)
+    limit = limit or (TABLE_ROWS if render.format == "table" else None)
+    found, following = session.run(lambda client: _read_pages(client, query, limit))
+    footer = [f"more: --after {following}"] if following else []
+    body = {"items": found, "next_after": following}
+    render.show("LossList", body, _columns(render), rows="items", footer=footer)
+    if footer and render.format in ("tsv", "jsonl"):  # These formats have no footer.
+        render.notice(footer[0])
+
+
+async def _read_pages(client: Client, query: ListLosses, limit: int | None) -> tuple[list[LostCommand], int | None]:
+    """The losses, and the position to continue after if ``limit`` ended the list."""
+    found: list[LostCommand] = []
+    while limit is None or len(found) < limit:
+        query.limit = LISTED_MAX if limit is None else min(limit - len(found), LISTED_MAX)
+        page = await client.ask(query)
+        found += page.commands
+        if not page.next_after:
+            return found, None
+        query.after = page.next_after
+    return found, query.after
+
+
+def _columns(render: Renderer) -> Columns:
+    if render.format == "tsv":
+        return LostCommand.__struct_fields__
+    return ("id", "lost", "from=name", "resource", "effect", "lane", "state", Column("note", _note))
+
+
+def _note(row: LostCommand) -> str:
+    notes = {
+        "held": row.held,
+        f"follow-up of {row.follows}": row.follows,
+        "its row is lost too": row.row_lost and row.lost != "row",
+        "accepted": row.accepted,
+    }
+    return ", ".join(note for note, applies in notes.items() if applies)
+
+
+@subcommand(
+    examples=("fencepost cluster redo ledger --note 'failover at 03:10'", "fencepost cluster redo ledger -o json"),
+    short_help="Execute the commands again whose effects a resource has lost.",
+    help="Execute the commands again that had succeeded, and whose effects RESOURCE has lost. Each keeps its id and "
+    "goes to the end of its lane. A command whose row is lost too is skipped, unless you give its ID.",
+)
+@click.argument("resource", shell_complete=resource_names)
+@click.argument("ids", nargs=-1, metavar="[ID]...")
+@_note_option
+def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> None:
+    body = session.ask(RedoEffects(resource, ids, note))
+    lines = _id_lines("runs again", body.commands, body.redone)
+    if body.skipped:
+        lines.append(f"skipped: {body.skipped:,} whose rows are lost too; see {suggested('cluster losses', resource)}")
+    session.render.show_text("ClusterRedo", to_wire(body), lines or ["there is nothing to redo"])
+
+
+@subcommand(
+    examples=(
+        "fencepost cluster accept ledger --cancel --note 'the lost orders were refunded'",
+        "fencepost cluster accept",
+    ),
+    short_help="Accept that the log or a database has lost data.",
+    help="End the disagreements that status reports for the source or resource NAME, or all of them, and stop missing "
+    "a source that is no longer defined. What was lost stays lost, so run 'cluster losses' and 'cluster redo' first. "
+    "Unfinished commands whose rows are lost now run, unless you give --cancel. A cluster that had halted executes its "
+    "unfinished commands, including those that a newer copy has executed or cancelled, so cancel those first with "
+    "'command cancel'.",
+)
+@click.argument("name", default="", metavar="[NAME]")
+@click.option("--cancel", is_flag=True, help="Cancel the unfinished commands whose rows are lost, without follow-ups.")
+@_note_option
+def accept(session: Session, name: str, cancel: bool, note: str) -> None:
+    # An older leader would ignore "cancel" and run the commands. The cluster's level rules such a leader out, even if
+    # leadership moves between the two requests.
+    if cancel and session.ask(GetStatus()).feature_level < CANCEL_LEVEL:
+        raise LevelTooLow(
+            f"--cancel needs feature level {CANCEL_LEVEL}, below which the cluster cannot name its lost rows",
+            next_step="cancel the commands with 'fencepost command cancel ID', then accept without --cancel",
+        )
+    body = session.ask(AcceptLoss(name, note, cancel=cancel))
+    lines = [f"accepted: {each.message}" for each in body.accepted]
+    lines += [f"accepted: source {each!r} is no longer defined" for each in body.forgotten]
+    lines += _id_lines("cancelled" if cancel else "runs", body.commands, body.unfinished)
+    session.render.show_text("ClusterAccept", to_wire(body), lines or ["there is nothing to accept"])
+
+
+def _id_lines(verb: str, ids: Sequence[str], total: int) -> list[str]:
+    rest = [f"and {total - len(ids):,} more"] if total > len(ids) else []
+    return [f"{verb}: {each}" for each in ids] + rest

@@ -1,0 +1,79 @@
+"""What ``cluster losses``, ``redo`` and ``accept`` send and print. The runbook's recipes run them on real losses."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from click.testing import Result
+
+from fencepost.cli.commands.cluster.losses import TABLE_ROWS
+
+from .nodes import Cluster
+from .running import run
+
+ROW = {"lost": "row", "name": "shop", "resource": "bank", "effect": "pay", "lane": "a", "state": "committed"}
+ROW |= {"follows": None, "row_lost": True, "held": True, "accepted": False}
+IDS = [f"pay-{number}" for number in range(TABLE_ROWS + 5)]
+
+
+def cli(cluster: Cluster, *arguments: str) -> Result:
+    return run("cluster", *arguments, "--endpoints", cluster.endpoints)
+
+
+def short_pages(query: dict[str, Any]) -> dict[str, Any]:
+    """An empty page, followed by pages of at most 40 losses."""
+    if not query.get("after"):
+        return {"commands": [], "next_after": 1}
+    start = query["after"] - 1
+    end = start + min(query.get("limit", 100), 40)
+    following = end + 1 if end < len(IDS) else 0
+    return {"commands": [ROW | {"id": each} for each in IDS[start:end]], "next_after": following}
+
+
+def test_programs_get_every_loss(cluster: Cluster) -> None:
+    cluster.tap.served["cluster.losses"] = short_pages
+    lines = cli(cluster, "losses", "shop", "--lost", "row", "--accepted", "-o", "jsonl").stdout.splitlines()
+    assert [json.loads(line)["id"] for line in lines] == IDS
+    filters = {(each["name"], each["lost"], each["accepted"]) for each in cluster.tap.sent("cluster.losses")}
+    assert filters == {("shop", "row", True)}
+    body = json.loads(cli(cluster, "losses", "-o", "json").stdout)
+    assert ([row["id"] for row in body["items"]], body["next_after"]) == (IDS, None)
+    first = cli(cluster, "losses", "-o", "tsv").stdout.splitlines()[1]
+    assert first == "pay-0\trow\tshop\tbank\tpay\ta\tcommitted\t\ttrue\ttrue\tfalse"
+
+
+def test_shortened_list_says_how_to_continue(cluster: Cluster) -> None:
+    cluster.tap.served["cluster.losses"] = short_pages
+    _, *first, more = cli(cluster, "losses").stdout.splitlines()
+    _, *rest = cli(cluster, "losses", *more.split()[1:]).stdout.splitlines()
+    assert (len(first), [line.split()[0] for line in first + rest]) == (TABLE_ROWS, IDS)
+    assert first[0].endswith("committed  held")
+    assert "more: --after 3" in cli(cluster, "losses", "-n", "2", "-o", "jsonl").stderr
+
+
+def test_redo_prints_what_runs_again_and_what_does_not(cluster: Cluster) -> None:
+    cluster.tap.served["cluster.redo"] = lambda _: {"redone": 3, "commands": ["a"], "skipped": 2}
+    assert cli(cluster, "redo", "ledger", "a", "b", "--note", "failover").stdout.splitlines() == [
+        "runs again: a",
+        "and 2 more",
+        "skipped: 2 whose rows are lost too; see fencepost cluster losses ledger",
+    ]
+    (sent,) = cluster.tap.sent("cluster.redo")
+    assert (sent["resource"], list(sent["ids"]), sent["note"]) == ("ledger", ["a", "b"], "failover")
+
+
+@pytest.mark.parametrize(("options", "line"), [((), "runs: a\n"), (("--cancel",), "cancelled: a\n")])
+def test_accept_prints_the_unfinished_commands(cluster: Cluster, options: tuple[str, ...], line: str) -> None:
+    cluster.tap.rewrite["status"] = lambda status: status | {"feature_level": 6}
+    cluster.tap.rewrite["cluster.accept"] = lambda reply: reply | {"unfinished": 1, "commands": ["a"]}
+    assert cli(cluster, "accept", *options).stdout == line
+    assert [each.get("cancel", False) for each in cluster.tap.sent("cluster.accept")] == [bool(options)]
+
+
+def test_cancel_is_not_sent_to_a_leader_that_might_ignore_it(cluster: Cluster) -> None:
+    cluster.tap.rewrite["status"] = lambda status: status | {"feature_level": 5}
+    result = cli(cluster, "accept", "--cancel")
+    assert (result.exit_code, "LEVEL_TOO_LOW" in result.stderr, cluster.tap.sent("cluster.accept")) == (6, True, [])
+    assert cli(cluster, "accept").exit_code == 0
