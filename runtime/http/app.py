@@ -15,7 +15,7 @@ from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http.port import HttpPort
 from ...transport.http.probes import Probes
 from ..config.configured_node import ConfiguredNode
-from . import cluster, commands, openapi, page, resources, scopes
+from . import cluster, commands, losses, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers
 from .metrics import scrape
@@ -24,7 +24,7 @@ from .prepared import PreparedSubmission
 from .routes import BODY_BYTES_MAX, ApiRequest, Json, Refusal, Route, decode_query, error_answer, path_prefix, read_body
 from .view import ProbeView
 
-ROUTES = (*commands.ROUTES, *resources.ROUTES, *cluster.ROUTES, *scopes.ROUTES)
+ROUTES = (*commands.ROUTES, *resources.ROUTES, *cluster.ROUTES, *losses.ROUTES, *scopes.ROUTES)
 _ROUTES_BY_PATH = {
     path: (
         compile_path(path.replace("}", ":path}"))[0],

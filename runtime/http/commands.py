@@ -115,6 +115,9 @@ class CommandList(QueryReply):
     next_cursor: str | None
 
 
+Cursor = Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")]
+
+
 class ReadQuery(Input, frozen=True):
     consistency: Literal["linearizable", "stale"] = "linearizable"
 
@@ -136,7 +139,7 @@ class ListQuery(ReadQuery, frozen=True):
     scheduled: Annotated[bool, Meta(description="Only, or without, commands that are not due yet.")] | UnsetType = UNSET
     order: Literal["oldest", "newest"] = "oldest"
     limit: Annotated[int, Meta(ge=1, le=api.LIST_LIMIT_MAX)] = 100
-    cursor: Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")] | None = None
+    cursor: Cursor | None = None
 
 
 class Note(Input, frozen=True):

@@ -4,6 +4,7 @@ const BASE = new URL("..", import.meta.url);
 const TOKEN_KEY = `fencepost-token:${BASE.pathname}`;
 const READ_TIMEOUT_MS = 4000;
 const ACTION_TIMEOUT_MS = 35000;
+const SCANS_MAX = 20;
 
 /** The bearer token lasts as long as the tab. Client certificates are the browser's business. */
 export const credential = {
@@ -35,6 +36,18 @@ export function getText(path, query = {}) {
 }
 
 export const get = async (path, query) => JSON.parse(await getText(path, query));
+
+/** Up to `limit` rows of a list of commands, and the cursor of the rest, which is null at the end. */
+export async function getCommands(path, query, cursor, limit) {
+  const rows = [];
+  // A node scans a bounded number of commands per request, so a short page need not be the last.
+  for (let scan = 0; scan < SCANS_MAX && rows.length < limit && cursor !== null; scan += 1) {
+    const page = await get(path, { ...query, cursor, limit: limit - rows.length });
+    rows.push(...page.commands);
+    cursor = page.next_cursor;
+  }
+  return { rows, cursor };
+}
 
 export async function post(path, body) {
   const options = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };

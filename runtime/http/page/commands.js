@@ -1,7 +1,7 @@
 // The list of commands: counts by state, filters, and a selection for bulk actions.
 
 import { announce, mayOperate } from "./actions.js";
-import { get } from "./api.js";
+import { getCommands } from "./api.js";
 import { ACTIVE, bulkActions } from "./decisions.js";
 import {
   STATE_TONES, code, commandLink, count, duration, empty, h, href, link, muted, shorten, stateBadge, sum, table, time,
@@ -9,7 +9,6 @@ import {
 
 const PAGE_ROWS = 50;
 const SELECTED_MAX = 1000;
-const SCANS_MAX = 20;
 const PENDING = [...ACTIVE, "in-doubt"];
 /** The tabs that are not states, and their filters. */
 const GROUPS = new Map([
@@ -21,19 +20,12 @@ const RECENT_MINUTES = { "5 minutes": 5, hour: 60, day: 1440 };
 /** The selected rows by id. The list is not refreshed while there are any. */
 export const selection = new Map();
 
-async function find(cluster, { search, state, resource, effect, lane, error, since, until, cursor }, limit) {
+function find(cluster, { search, state, resource, effect, lane, error, since, until, cursor }, limit) {
   const query = {
     search, resource, effect, lane, error, since, until,
     state, order: "newest", consistency: cluster.consistency, ...GROUPS.get(state),
   };
-  const rows = [];
-  // A node scans a bounded number of commands per request, so a short page need not be the last.
-  for (let scan = 0; scan < SCANS_MAX && rows.length < limit && cursor !== null; scan += 1) {
-    const page = await get("commands", { ...query, cursor, limit: limit - rows.length });
-    rows.push(...page.commands);
-    cursor = page.next_cursor;
-  }
-  return { rows, cursor };
+  return getCommands("commands", query, cursor, limit);
 }
 
 export const commandsView = {

@@ -6,12 +6,15 @@ import { commandView } from "./command.js";
 import { commandsView, selection } from "./commands.js";
 import { badge, code, h, href, muted, problem, time, update } from "./dom.js";
 import { assess } from "./health.js";
+import { lossesView } from "./losses.js";
 import { scopesView } from "./scopes.js";
 
 const POLL_MS = 1000;
 const SLOW_POLL_MS = 10000;
 const TYPING_MS = 250;
-const VIEWS = { cluster: clusterView, commands: commandsView, command: commandView, scopes: scopesView };
+const VIEWS = {
+  cluster: clusterView, commands: commandsView, command: commandView, losses: lossesView, scopes: scopesView,
+};
 const main = document.querySelector("main");
 
 let cluster = null;
