@@ -18,14 +18,14 @@ class Leader(Struct, omit_defaults=True):
     drained: bool | None = None
 
 
-@change("cluster.transfer_leader", idempotent=False)
+@change("cluster.transfer_leader", idempotent=False, while_halted=True)
 class TransferLeader(Timed[Leader]):
     """Transfer leadership, by default to the most up-to-date voter."""
 
     target: str = ""
 
 
-@change("cluster.step_down", idempotent=False)
+@change("cluster.step_down", idempotent=False, while_halted=True)
 class StepDown(Timed[Leader]):
     """Step down, and reply once there is a leader again. It may be the same node."""
 
@@ -35,7 +35,7 @@ class Upgrade(Struct):
     feature_level: int
 
 
-@change("cluster.upgrade", idempotent=True)
+@change("cluster.upgrade", idempotent=True, while_halted=True)
 class UpgradeCluster(Timed[Upgrade]):
     """Raise the feature level to the highest that the leader supports."""
 

@@ -199,7 +199,7 @@ class CommandRequest(Timed[Decision]):
     note: str = ""
 
 
-@change("command.cancel", idempotent=True)
+@change("command.cancel", idempotent=True, while_halted=True)
 class CancelCommand(CommandRequest):
     """Cancel a command that has not finished."""
 

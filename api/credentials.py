@@ -55,14 +55,14 @@ class CreateToken(Timed[TokenRoles]):
         self.created_by = str(principal)
 
 
-@change("token.revoke", idempotent=False)
+@change("token.revoke", idempotent=False, while_halted=True)
 class RevokeToken(Timed[TokenName]):
     """Revoke a token."""
 
     name: str
 
 
-@change("cert.revoke", idempotent=True)
+@change("cert.revoke", idempotent=True, while_halted=True)
 class RevokeCertificate(Timed[Serial]):
     """Revoke a certificate."""
 

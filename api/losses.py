@@ -78,7 +78,7 @@ class Accepted(Struct):
     commands: list[str] = []
 
 
-@change("cluster.accept", idempotent=True)
+@change("cluster.accept", idempotent=True, while_halted=True)
 class AcceptLoss(Timed[Accepted]):
     """End the log's disagreements with the source or resource `name`, or with all. What was lost stays lost.
 

@@ -73,7 +73,7 @@ class MemberRequest(Timed[MemberChange], kw_only=True):
     dry_run: bool = False
 
 
-@change("member.add", idempotent=False)
+@change("member.add", idempotent=False, while_halted=True)
 class AddMember(MemberRequest):
     """Add a node at its peer address as a learner, and unless `learner` is set, promote it once it has caught up."""
 
@@ -82,14 +82,14 @@ class AddMember(MemberRequest):
     learner: bool = False
 
 
-@change("member.promote", idempotent=False)
+@change("member.promote", idempotent=False, while_halted=True)
 class PromoteMember(MemberRequest):
     """Make a learner a voter."""
 
     node: str
 
 
-@change("member.remove", idempotent=False)
+@change("member.remove", idempotent=False, while_halted=True)
 class RemoveMember(MemberRequest):
     """Remove a member. Its id cannot be used again."""
 

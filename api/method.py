@@ -52,6 +52,12 @@ class Method(NamedTuple):
 
     Operators need such methods to diagnose an outage.
     """
+    while_halted: bool = True
+    """Whether the leader of a halted cluster serves the method.
+
+    A halted log may be given up for a newer copy, and whatever it has acknowledged is then lost. So it takes only the
+    changes that withdraw something, and those that an operator needs in order to end the halt.
+    """
 
 
 class Request(Struct, Generic[R], omit_defaults=True):
@@ -146,9 +152,9 @@ def method(name: str, right: str, consistency: Consistency | None = None, **flag
     return define
 
 
-def change(name: str, *, idempotent: bool) -> Callable[[_Class], _Class]:
+def change(name: str, *, idempotent: bool, while_halted: bool = False) -> Callable[[_Class], _Class]:
     """Define a method with which an operator changes something."""
-    return method(name, OPERATE, audited=True, writes=True, idempotent=idempotent)
+    return method(name, OPERATE, audited=True, writes=True, idempotent=idempotent, while_halted=while_halted)
 
 
 def serves(request: type[Request[Any]]) -> Callable[[_Handler], _Handler]:

@@ -25,7 +25,7 @@ class Reloaded(Struct):
     definitions_digest: str
 
 
-@change("node.reload", idempotent=True)
+@change("node.reload", idempotent=True, while_halted=True)
 class ReloadNode(Request[Reloaded]):
     """Make the receiving node reread its configuration. If the file is invalid, nothing changes."""
 

@@ -110,11 +110,11 @@ class PauseRequest(Timed[Paused]):
         self.by = str(principal)
 
 
-@change("resource.pause", idempotent=True)
+@change("resource.pause", idempotent=True, while_halted=True)
 class PauseResource(PauseRequest):
     """Stop starting attempts on a resource, even after a change of leader. Submissions are still accepted."""
 
 
-@change("resource.resume", idempotent=True)
+@change("resource.resume", idempotent=True, while_halted=True)
 class ResumeResource(PauseRequest):
     """End the pause of a resource."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ..base.errors import Busy, NotFound
 from ..base.replies import Reply
 from ..outbox.requests import Connection
+from ..outbox.status import Cause
 from ..raft.node.budget import WorkQueue
 from ..raft.node.calls import request_failure
 from ..raft.node.reads import LocalReads
@@ -22,8 +23,14 @@ from .method import Query, Request, to_wire
 class CallRouter:
     """Replies once to each call, and labels query results with their consistency and age."""
 
-    def __init__(self, reads: LocalReads, owners: Iterable[Any], queries: WorkQueue) -> None:
-        """The handlers are the methods of ``owners`` that are decorated with ``serves``."""
+    def __init__(
+        self, reads: LocalReads, owners: Iterable[Any], queries: WorkQueue, halt: Callable[[], Cause | None]
+    ) -> None:
+        """The handlers are the methods of ``owners`` that are decorated with ``serves``.
+
+        ``halt`` says why the cluster has halted, if this node leads it.
+        """
+        self._halt = halt
         self._reads = reads
         self._queries = queries
         self.handlers: dict[str, tuple[type[Request[Any]], Callable[..., Any]]] = {
@@ -64,6 +71,8 @@ class CallRouter:
                 connection.reply_error(request_id, request_failure(method.name, error))
 
         try:
+            if not request.rule().while_halted and (halt := self._halt()):
+                raise Busy(f"the cluster has halted: {halt.message}", next_step="fencepost status")
             if isinstance(request, Query) and (consistency := request.consistency or method.consistency):
                 request.consistency = consistency
                 self._query(lambda: replace(handler(request), read=self._reads.label(consistency)), reply, consistency)

@@ -49,7 +49,7 @@ from ..outbox.service.submissions import ClientService
 from ..outbox.state.codec import Retention
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import OnEndByEffect
-from ..outbox.status import STALL_AFTER_NS, ResourceStatus
+from ..outbox.status import STALL_AFTER_NS, Cause, ResourceStatus
 from ..raft.core.configuration import Configuration
 from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
 from ..raft.core.options import Options
@@ -423,7 +423,7 @@ class WiredNode:
             LogCalls(loop, reader, self.log_store.read),
         )
         reads = LocalReads(loop, address)
-        self.router = CallRouter(reads, handlers, WorkQueue(loop))
+        self.router = CallRouter(reads, handlers, WorkQueue(loop), self._halt)
         return ClientService(
             loop=loop,
             machine=self.machine,
@@ -434,6 +434,10 @@ class WiredNode:
             reads=reads,
             call=self.router.call,
         )
+
+    def _halt(self) -> Cause | None:
+        """A follower may not know yet that a halt has ended, so it leaves the answer to the leader."""
+        return self.service.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
 
     def _disconnect(self, why: str) -> None:
         self.peers.follow()

@@ -6,6 +6,8 @@ import pytest
 
 from fencepost.api import cluster, commands, credentials, leases, log, members, resources, scopes, status
 from fencepost.api.method import to_wire
+from fencepost.base.errors import Busy, NotLeader
+from fencepost.outbox.status import Cause
 
 from ..project.reference import requests
 from ..world import World
@@ -82,3 +84,18 @@ def test_every_admin_method_is_served_and_only_diagnostic_methods_default_to_sta
     # A simulated node has no configuration file to reload. tests/runtime/test_reload.py covers that method.
     assert {*served, "node.reload"} == {request.method.name for request in requests()}
     assert {name for name, method in served.items() if method.consistency == "stale"} == {"status", "events"}
+
+
+def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
+    assert {each.method.name for each in requests() if each.method.writes and each.method.while_halted} == {
+        *("cluster.accept", "command.cancel", "resource.pause", "resource.resume", "token.revoke", "cert.revoke"),
+        *("member.add", "member.promote", "member.remove", "node.reload"),
+        *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade"),
+    }
+    for node in world.up():
+        node.service.halt = lambda: Cause("this log is an older copy", "")
+    for node in world.up():
+        with pytest.raises(Busy if node.leads else NotLeader):
+            ask(world, resources.ClaimResource("ledger"), node)
+    assert ask(world, resources.PauseResource("ledger")).paused
+    assert ask(world, log.BeginSnapshot()).session

@@ -15,6 +15,7 @@ from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.jepsen.sim.users.holders import HolderProcess
 from fencepost.jepsen.sim.world import World
 from fencepost.leases.service import keeper, polls
+from fencepost.outbox.status import Cause
 from fencepost.raft.core.options import Options
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
@@ -431,3 +432,21 @@ def test_scopes_are_listed_in_pages_and_invalid_calls_are_refused(world):
     ):
         with pytest.raises(CommandInvalid):
             ask(world, method, **parameters)
+
+
+def test_halted_cluster_lets_nobody_hold_a_scope(world):
+    holder, waiter = Worker(world, "holder"), Worker(world, "waiter")
+    service = world.leader().service
+    service.halt = lambda: Cause("this log is an older copy", "")
+    saving = holder.process.spawn(holder.leader.save(b"lost"))
+    newcomer = Worker(world, "newcomer", "free")
+    with pytest.raises(Busy, match="halted: this log is an older copy"):
+        result(world, Worker(world, "impatient", "other", timeout_s=1).task)
+    holder.finish.set()  # The release passes the scope to the waiter, which must not learn that.
+    with pytest.raises(LeaseLost):
+        result(world, saving)
+    world.run_for(15 * SECOND)
+    assert (waiter.leader, newcomer.leader) == (None, None)
+    service.halt = lambda: None
+    world.run_until(lambda: waiter.leader and newcomer.leader)
+    assert waiter.leader.checkpoint == b""
