@@ -21,10 +21,14 @@ def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Pa
     need = len(endpoints) // 2 + 1
     if not down or len(endpoints) - len(down) >= need:
         return
-    file = next(iter(_files_of(down, folders)), "FILE")
+    file = next(iter(_files_of(down, folders)), "")
     some = f"{len(down)} of {len(endpoints)} endpoints do not answer"
     majority = f" and a majority needs {need}" if len(endpoints) > 1 else ""
-    error.next_step = f"{some}{majority}. Start one:  fencepost node start --config {shlex.quote(str(file))}"
+    if file:
+        start = f"Start one:  fencepost node start --config {shlex.quote(str(file))}"
+    else:  # The user of Node.single has no such file.
+        start = "Start a node, or the application that runs it"
+    error.next_step = f"{some}{majority}. {start}"
 
 
 def _files_of(addresses: Sequence[str], folders: Iterable[Path]) -> Iterable[Path]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import NamedTuple
 
 from ..outbox.state.command_state import CommandState
@@ -14,6 +15,11 @@ _TREATMENT = {
     "naked": "they go in doubt: check each at the resource, then use  fencepost command resolve",
     "": "they are treated according to the resource's guarantee",
 }
+
+
+def start_alone(directory: Path) -> str:
+    """The next step for a cluster of one. Its data does not show whether ``Node.single`` or a server runs it."""
+    return f"Start your application or node as usual, with {directory} as its data directory."
 
 
 class RestoreWarnings(NamedTuple):
@@ -40,7 +46,7 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
     if dead := sum(map(len, machine.dead.values())):
         lines.append(f"dead letters that may have been redriven since: {dead:,}; check them before you redrive")
     if any(machine.pending.values()):
-        lines.append("later cancellations are lost, so those commands will run unless you cancel them again")
+        lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
     if machine.on_end:
         lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):

@@ -131,7 +131,7 @@ def refuse_unfinished(disk: Disk, root: Path) -> None:
     if RESTORING in names and IDENTITY not in names:
         raise DirectoryUnfinished(
             f"a restore into {root} was interrupted",
-            next_step=f"run it again to start over:  fencepost snapshot restore FILE {root} --node ID",
+            next_step=f"run it again with the same options:  fencepost snapshot restore FILE {root}",
         )
 
 

@@ -295,7 +295,7 @@ def test_the_error_is_printed_as_documented() -> None:
     assert see == "  see: fencepost explain NO_ENDPOINT"
     assert re.fullmatch(r"error NO_ENDPOINT: .*nothing was committed; safe to retry", first)
     assert tried.startswith(f"  {address}  connection refused")
-    assert following == "  1 of 1 endpoints do not answer. Start one:  fencepost node start --config FILE"
+    assert following == "  1 of 1 endpoints do not answer. Start a node, or the application that runs it"
 
 
 def test_a_future_time_is_not_shown_as_past():

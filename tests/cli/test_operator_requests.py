@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from fencepost.base.errors import WrongCluster
 from fencepost.cli.payload import parse_time
 
 from .nodes import Cluster
@@ -131,3 +132,16 @@ def test_every_time_format_that_an_error_suggests_is_accepted(text: str) -> None
         parse_time(text, 0)
     suggestions = re.findall(r"[-+\d]\S*[^\s,]", str(raised.value).partition("; write ")[2])
     assert len([parse_time(each, time.time_ns()) for each in suggestions]) >= 2
+
+
+@pytest.mark.slow
+def test_claim_fails_if_the_resource_refuses_it(fresh: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: object) -> None:
+        raise WrongCluster("the ledger belongs to another cluster")
+
+    effects = fresh.nodes["n1"].effects
+    with monkeypatch.context() as patch:
+        patch.setattr(effects.resources["ledger"], "claim", refuse)
+        result = run("resource", "claim", "ledger", "--timeout", "1s", "--endpoints", fresh.endpoints)
+    assert (result.exit_code, result.stdout, "another cluster" in result.stderr) == (8, "", True)
+    assert run("resource", "claim", "ledger", "--endpoints", fresh.endpoints).exit_code == 0

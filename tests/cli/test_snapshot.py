@@ -229,3 +229,13 @@ def test_the_snapshot_takes_its_configuration_from_the_log(folder: Path) -> None
     make_directory(folder / "n1", rows, commit_index=4)
     code, body = run_json("snapshot", "save", "a.snapshot", "--data-dir", "n1")
     assert (code, body["configuration"]["voters"], body["configuration_index"]) == (0, ["n1", "n2"], 3)
+
+
+def test_only_a_cluster_of_several_is_asked_for_an_id_or_a_file(backup: Path, folder: Path, cluster: Cluster) -> None:
+    refused = run("snapshot", "restore", "b.snapshot", "data")
+    assert (refused.exit_code, "--node ID" in refused.stderr, (folder / "data").exists()) == (2, True, False)
+    run("snapshot", "save", "one.snapshot", "--endpoints", cluster.endpoints)
+    for line in ("snapshot restore one.snapshot data", "cluster recover --unsafe --data-dir data --yes"):
+        result = run(*line.split())
+        assert result.stdout.endswith("with data as its data directory.\n")
+        assert not [word for word in ("--config", ".toml", "add them") if word in result.stdout + result.stderr]

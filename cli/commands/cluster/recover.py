@@ -18,7 +18,7 @@ from ....storage.directory.formatting import IDENTITY
 from ...app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ...offline import MEMBERS, members_text, surviving_outbox
 from ...output import Column, Columns
-from ...restore_warnings import restore_warnings
+from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import incarnation_option
 from .init import parse_nodes
 
@@ -28,8 +28,9 @@ from .init import parse_nodes
         "fencepost cluster recover --unsafe --data-dir n1 --dry-run",
         "fencepost cluster recover --unsafe --data-dir n1 --yes",
     ),
-    short_help="Recover from one node after losing the majority.",
-    help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost. "
+    short_help="Begin a new incarnation from one node's data.",
+    help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost, "
+    "or when status asks for a new incarnation. "
     "Its log may lack acknowledged commands, so wait instead if a lost node can come back. The cluster starts a "
     "new incarnation: old nodes are refused and must rejoin with empty directories. Choose the node with the "
     "highest last term, then the longest log, among those that kept their data; --dry-run shows both. "
@@ -110,7 +111,7 @@ def recover(
         Column("members before", lambda row: members_text(row["previous_configuration"])),
         MEMBERS,
     ]
-    footer = list(warnings) if dry_run else _next(plan.identity.node_id, configuration)
+    footer = list(warnings) if dry_run else _next(plan, configuration, data_dir)
     session.render.show("ClusterRecover", body, columns, footer=footer)
 
 
@@ -124,7 +125,10 @@ def consequences(plan: RecoveryPlan) -> list[str]:
     if excluded := plan.identity.excluded:
         found.append(f"{node} may lack the cluster's commands, so prefer another node; it is excluded: {excluded}")
     if before.voters == (node,) and not before.outgoing:
-        found.append(f"{node} is the only voter and needs nobody else: starting it is enough")
+        found.append(
+            f"{node} is the only voter and needs nobody else: recover it only if it is an older copy, or if a "
+            "restored copy has used its databases"
+        )
     elif not before.is_voter(node):
         found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
     lost = f"everything after index {plan.last_index} is lost, including acknowledged commands"
@@ -138,10 +142,13 @@ def consequences(plan: RecoveryPlan) -> list[str]:
             "these commands were not executed; a cancellation or failure among them may be wrong"
         )
     old = plan.identity.incarnation
-    found.append(
-        f"incarnation {plan.incarnation} begins: nodes of incarnation {old} are refused permanently; "
+    refused = (
+        f"nodes of incarnation {old} are refused permanently; "
         "stop them, move their data directories away, and add them again with empty ones"
+        if others
+        else "other copies of this data directory are refused permanently"
     )
+    found.append(f"incarnation {plan.incarnation} begins: {refused}")
     return found
 
 
@@ -150,7 +157,10 @@ def _incarnation(row: Mapping[str, Any]) -> str:
     return f"{row['incarnation']}" + (f", before {before}" if before < row["incarnation"] else "")
 
 
-def _next(node: str, configuration: Configuration) -> list[str]:
+def _next(plan: RecoveryPlan, configuration: Configuration, data_dir: Path) -> list[str]:
+    node = plan.identity.node_id
+    if {*plan.configuration.members, *configuration.members} == {node}:
+        return [start_alone(data_dir)]
     lines = [
         f"Start {node}, but no other node of the old cluster:",
         "  fencepost node start --config FILE",

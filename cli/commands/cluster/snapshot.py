@@ -20,7 +20,7 @@ from ....transport.client.backup import Backup, backup_of, new_label
 from ...app import PATH, Session, UsageProblem, subcommand
 from ...offline import MEMBERS, committed_state, counts_of, label_json, read_contents
 from ...output import Column, Columns
-from ...restore_warnings import restore_warnings
+from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import data_dir_option, incarnation_option
 from .init import parse_nodes
 
@@ -201,18 +201,25 @@ def _tally(counts: dict[str, int]) -> str:
 )
 @click.argument("file", metavar="FILE", type=click.Path())
 @click.argument("directory", metavar="DIR", type=PATH)
-@click.option("--node", required=True, metavar="ID", help="The node whose directory this is.")
+@click.option("--node", metavar="ID", help="The node whose directory this is, if the cluster has several.")
 @click.option(
     "--nodes", metavar="ID=HOST:PORT,…", help="The voters of the restored cluster. Default: the members of the file."
 )
 @incarnation_option
 def restore(
-    session: Session, file: str, directory: Path, node: str, nodes: str | None, incarnation: int | None
+    session: Session, file: str, directory: Path, node: str | None, nodes: str | None, incarnation: int | None
 ) -> None:
     session.log_to_stderr("warning")
     disk, found = _open(file)
     members = None if nodes is None else parse_nodes(nodes)
     configuration = restored_configuration(found.label.snapshot.configuration, members)
+    if node is None:
+        node, *rest = configuration.members
+        if rest:
+            raise UsageProblem(
+                f"the cluster has the members {', '.join(configuration.members)}; nothing was written",
+                next_step="say whose directory this is with --node ID",
+            )
     inherited = restore_warnings(read_contents(verified_backup(disk, found), found.label.snapshot.last_index)[0])
     for warning in inherited.lines:
         session.render.warning(warning)
@@ -245,8 +252,8 @@ def restore(
         "next": commands,
     }
     columns: Columns = ["directory", "cluster=cluster_id", "node", "incarnation", "index", "term", MEMBERS]
-    footer = []
+    footer = [start_alone(directory)]
     if others:
-        footer += ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
-    footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
+        footer = ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
+        footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
     session.render.show("SnapshotRestore", body, columns, footer=footer)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+
 import click
 
 from ....api.method import to_wire
 from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
 from ....api.status import GetStatus
+from ....base.errors import CheckFailed
 from ....outbox.status import Paused
 from ...app import Session, confirm, dry_run_option, subcommand, yes_option
 from ...output import Column
@@ -16,6 +20,8 @@ from ..health.status_notes import guarantee_warnings, pending_column, scheduled_
 
 RELEASE_TIMEOUT_S = 300.0
 """The timeout of ``resource release``, which deletes another cluster's records from the ledger and can be slow."""
+CLAIM_TIMEOUT_S = 10.0
+_POLL_S = 0.1
 
 _COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation", "error")
 
@@ -96,11 +102,22 @@ def _show_pause(session: Session, reply: Paused) -> None:
     examples=("fencepost resource claim ledger", "fencepost resource claim ledger -o json"),
     short_help="Claim a resource's fence again.",
     help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
-    "has an older token. Nothing is executed there until the claim succeeds.",
+    "has an older token. Nothing is executed there until the claim succeeds. Exit code 8 if it has not succeeded "
+    "within --timeout; the leader then keeps trying.",
 )
 @click.argument("name", shell_complete=resource_names)
-def claim(session: Session, name: str) -> None:
-    session.render.show("ResourceClaim", session.ask(ClaimResource(name)), ("resource", "token"))
+async def claim(session: Session, name: str) -> None:
+    deadline, error = session.deadline(CLAIM_TIMEOUT_S), "the resource has not answered"
+    async with session.client(timeout_s=CLAIM_TIMEOUT_S) as client:
+        claimed = await client.ask(ClaimResource(name))  # The leader replies as soon as it has begun the claim.
+        # An error in the status may be that of an earlier claim, so only the deadline ends the wait.
+        while (found := (await client.status()).resources.get(name)) is None or found.activation != "active":
+            error = (found and found.last_error) or error
+            if time.monotonic() >= deadline:
+                raise CheckFailed(f"resource {name!r} is not claimed: {error}", next_step="fencepost status")
+            await asyncio.sleep(_POLL_S)
+    claimed.token = found.token or claimed.token  # Another leader may have made the claim.
+    session.render.show("ResourceClaim", claimed, ("resource", "token"))
 
 
 @subcommand(
