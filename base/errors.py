@@ -17,6 +17,8 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any, ClassVar
 
+from .token import FencingToken
+
 
 class Outcome(StrEnum):
     """Whether the operation happened. When in doubt: unknown."""
@@ -501,6 +503,8 @@ class StaleLeader(FenceError):
     """The resource has seen a higher token. The caller is deposed; the operation has not failed."""
 
     code = "STALE_LEADER"
+    fence_token: FencingToken | None = None
+    """The higher token that the resource has accepted, or None if the resource did not report it."""
 
 
 class DuplicateGeneration(FenceError):

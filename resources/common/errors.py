@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 import importlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from ...base.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
 
 
 def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
     """Build the error for a resource outage. The default ``outcome`` promises that nothing was applied."""
     return ResourceUnavailable(f"resource {resource!r}: {why}", next_step=next_step, outcome=outcome)
+
+
+@contextmanager
+def as_outage() -> Iterator[None]:
+    """Report each error of a call that only reads as :class:`ResourceUnavailable`, such as a missing database."""
+    try:
+        yield
+    except FencepostError as error:
+        raise ResourceUnavailable(error.message, next_step=error.next_step, outcome=Outcome.RETRY) from error
 
 
 def misconfigured(resource: str, why: str, next_step: str = "") -> ConfigurationError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -17,6 +18,8 @@ from ..common.outcomes import doubt, failed, unknown
 
 PROXY_HEADER = "X-Fencepost-Proxy"
 """Marks the proxy's own responses, as opposed to the API's."""
+FENCE_HEADER = "X-Fencepost-Fence"
+"""The token that the proxy has accepted, on its refusal of a lower token. Releases up to 0.5 do not send it."""
 
 _FENCE_ERRORS: dict[str, type[FenceError]] = {
     error.code: error for error in (StaleLeader, DuplicateGeneration, WrongCluster)
@@ -94,10 +97,14 @@ class ProxyLink:
         kind = _FENCE_ERRORS.get(reply.headers.get(PROXY_HEADER, ""))
         if kind is not None:
             fix = "if that cluster is deleted, restart the proxy with this cluster's id and a new fence file"
-            raise kind(
+            error = kind(
                 f"resource {self._name!r}: its proxy says: {_json(reply).get('detail', '')}",
                 next_step=fix if kind is WrongCluster else "",
             )
+            numbers = re.fullmatch(r"(\d{1,20})\.(\d{1,20})", reply.headers.get(FENCE_HEADER, ""))
+            if numbers and isinstance(error, StaleLeader):
+                error.fence_token = FencingToken(*map(int, numbers.groups()))
+            raise error
 
     def outcome(self, reply: Reply) -> AttemptOutcome | None:
         """The attempt's outcome if the proxy itself made the response, or None if the response came from the API.

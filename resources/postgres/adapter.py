@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any
 from ...base.errors import FenceError
 from ...base.logs import get_logger
 from ...base.token import FencingToken
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
+from ...outbox.capabilities import Success
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.pruning import Row, choose_pruned
@@ -33,14 +34,16 @@ from ..common.sql.ledger import (
     refusable,
     refusal_row,
 )
+from ..common.sql.successes import judge_successes
 from . import tables
 from .batch import Batch
 from .catalog import Catalog, Migrated
-from .connection import PostgresBounds, Session
+from .connection import PostgresBounds, PostgresConnection, Session
 from .effect import Statement
 from .errors import sqlstate
 from .guard import Guard
 from .ledger_connection import LedgerConnection
+from .reader import LedgerReader
 from .tables import Dedupe
 
 if TYPE_CHECKING:
@@ -74,18 +77,20 @@ class PostgresResource(LedgerAdapter):
         name = self.name
         self.dedupes_by_position = settings.dedupe == Dedupe.ORDERED_LANE.value
         self._statements = {effect: Statement(name, effect, each.sql) for effect, each in settings.effects.items()}
+        url = settings.address(environment)
+        bounds = PostgresBounds(
+            settings.connect_timeout_ns,
+            settings.statement_timeout_ns,
+            settings.lock_timeout_ns,
+            settings.idle_timeout_ns,
+        )
         self._connection = LedgerConnection(
             name,
-            settings.address(environment),
+            url,
             schema=settings.schema,
             statements=[statement.sql for statement in self._statements.values()],
             lanes_ordered=self.dedupes_by_position,
-            bounds=PostgresBounds(
-                settings.connect_timeout_ns,
-                settings.statement_timeout_ns,
-                settings.lock_timeout_ns,
-                settings.idle_timeout_ns,
-            ),
+            bounds=bounds,
             tls=settings,
         )
         self._catalog = Catalog(name, self._statements.values())
@@ -94,10 +99,16 @@ class PostgresResource(LedgerAdapter):
         self._guard = Guard(name)
         self._lookups = Lookups()
         self._lock = asyncio.Lock()
+        spare = PostgresConnection(name, url, bounds=bounds, tls=settings)
+        self._reader = LedgerReader(name, spare, self._connection, self._lock)
 
     @property
     def guarantee_reason(self) -> str:
         return "; ".join(filter(None, (self._connection.shortfall, self._catalog.shortfall)))
+
+    @property
+    def _has_ledger(self) -> bool:  # type: ignore[override]  # Nothing sets it.
+        return self.absence_is_final
 
     # -- the port ------------------------------------------------------------------------------------
 
@@ -150,6 +161,10 @@ class PostgresResource(LedgerAdapter):
             # A commit whose wait for a synchronous standby was cancelled is visible. Locking a row makes us wait too.
             await self._fetch_row(f"{tables.READ_FENCE} FOR SHARE", self.name)
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
+
+    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+        rows = await self._reader.find_missing(successes)
+        return judge_successes(successes, rows, self._cluster_id, self._claimed.token)
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         """Delete the ledger's records of commands that the cluster has forgotten.
@@ -206,6 +221,7 @@ class PostgresResource(LedgerAdapter):
 
     async def close(self) -> None:
         """Wait for the current call, then disconnect. Safe to call twice."""
+        await self._reader.close()
         async with self._lock:
             await self._connection.close()
 

@@ -135,6 +135,7 @@ class PostgresConnection:
         self._supported: dict[str, int] = {}
         """The settings from :meth:`_optional_settings` that this server supports."""
         self._lock_timed_out = False
+        self.sessions_opened = 0
         self.place = place_of(url)
         """Where the database is, without the password."""
         self.shortfall = ""
@@ -164,6 +165,7 @@ class PostgresConnection:
             connection.terminate()
             raise
         self._session = Session(connection, direct=self._direct)
+        self.sessions_opened += 1
         return self._session
 
     async def _prepare(self, connection: Any) -> None:

@@ -155,6 +155,25 @@ QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {
         LEFT JOIN fencepost.lanes ON lanes.resource = fence.resource AND lanes.lane = $3
     WHERE fence.resource = $1"""
 """Reads the fence and one command's record from the same snapshot."""
+BEFORE_FIND_MISSING = f"""SELECT current_setting('transaction_read_only') = 'on' AS read_only,
+    EXISTS (SELECT FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'operations') AS has_ledger,
+    {ONLY_BY_INDEX} AS seqscan, set_config('jit', 'off', true) AS jit"""
+FIND_MISSING = """SELECT fence.cluster, fence.incarnation, fence.term, missing.*
+    FROM (SELECT) AS always LEFT JOIN fencepost.fence ON fence.resource = $1 LEFT JOIN (
+        SELECT wanted.number - 1 AS number, octet_length(record.digest) > 0 AS unfinished,
+            coalesce(forgotten_incarnation, 0) AS lane_incarnation, coalesce(forgotten_index, 0) AS lane_index
+        FROM ROWS FROM (json_array_elements_text($2::text::json), json_array_elements_text($3::text::json))
+            WITH ORDINALITY AS wanted (operation_id, lane, number)
+        LEFT JOIN LATERAL (
+            SELECT resource, digest, result FROM fencepost.operations WHERE operation_id = wanted.operation_id OFFSET 0
+        ) AS record ON record.resource = $1
+        LEFT JOIN LATERAL (
+            SELECT forgotten_incarnation, forgotten_index FROM fencepost.lanes
+            WHERE record.resource IS NULL AND lanes.resource = $1 AND lanes.lane = wanted.lane OFFSET 0
+        ) AS pruned ON true
+        WHERE coalesce(octet_length(record.result), 0) = 0
+    ) AS missing ON true"""
+"""See ``common/sql/successes.py``. A record without a digest only rules attempts out."""
 _WRITTEN = """written AS (INSERT INTO fencepost.operations
         (resource, operation_id, digest, effect, lane, log_index, incarnation, term, holder, attempt, result,
         applied_ns)

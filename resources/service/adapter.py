@@ -18,20 +18,21 @@ from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
+from ...outbox.capabilities import Success
 from ...outbox.resource import WORKER_LOST, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
 from ...outbox.state.codec import OMITTED_RESULT
 from ..common.adapter import fence_of
-from ..common.errors import unavailable
+from ..common.errors import as_outage, unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
 from ..common.http.client import HttpClient, uses_tls
 from ..common.http.request import NoAnswer, NotSent
 from ..common.http.secrets import origin
 from ..common.ledger.query import Lookup
-from ..common.ledger.records import check_fence
+from ..common.ledger.records import check_fence, stale_leader
 from ..common.outcomes import BEHIND, RESULT_BYTES_MAX, again, failed, succeeded, unknown, unknown_effect
 from . import protocol
 from .clocks import WorkerClocks
-from .protocol import Action, Command, Reply, Token, Verdict, WorkerCall
+from .protocol import Action, Command, Reply, Succeeded, Token, Verdict, WorkerCall
 
 if TYPE_CHECKING:
     from .settings import Settings
@@ -116,7 +117,7 @@ class ServiceResource(HandlerAdapter):
         an unknown part of its work.
         """
         self._clocks = WorkerClocks(name)
-        self._has_ledger = False
+        self._workers_keep_ledger = False
         self._answering = True
         """False after a call that no worker answered, until a worker answers again."""
         self._watcher: asyncio.Task[None] | None = None
@@ -170,7 +171,8 @@ class ServiceResource(HandlerAdapter):
         reply = await self._require("describe", token, holder, "done")
         effects, self.batch_limit = reply.effects or {}, min(reply.batch_limit, self._configured_batch_limit)
         self._described_s.update((name, each.timeout_s) for name, each in effects.items() if name in self.effects)
-        self.missing_effects, self._has_ledger = self.effects.difference(effects), reply.ledger
+        self.missing_effects, self._workers_keep_ledger = self.effects.difference(effects), reply.ledger
+        self._has_ledger = reply.ledger and reply.look_up and self.guarantee is Guarantee.FENCED
 
     async def _watch(self, token: FencingToken, holder: str) -> None:
         while True:
@@ -187,14 +189,14 @@ class ServiceResource(HandlerAdapter):
     # -- the workers' ledger, if their resource is a database ------------------------------------------
 
     async def fence(self) -> Fence | None:
-        return fence_of(await self._stored_fence()) if self._has_ledger else await super().fence()
+        return fence_of(await self._stored_fence()) if self._workers_keep_ledger else await super().fence()
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        return self._has_ledger and await self._ask("forget", token, holder, below=below, limit=limit)
+        return self._workers_keep_ledger and await self._ask("forget", token, holder, below=below, limit=limit)
 
     async def foreign_fence(self) -> StoredFence | None:
         await self._describe(*_NOBODY)
-        if not self._has_ledger:
+        if not self._workers_keep_ledger:
             raise CommandInvalid(
                 f"resource {self.name!r} is of kind service and has no ledger that fencepost can release",
                 next_step="reset the fence in the system that stores it, or use another resource name",
@@ -206,12 +208,24 @@ class ServiceResource(HandlerAdapter):
         return await self._ask("release", token, holder, owner=owner)
 
     async def _rule_out(self, token: FencingToken, holder: str, attempt: Attempt) -> bool:
-        if not self._has_ledger:
+        if not self._workers_keep_ledger:
             return False
         command = Command.of(attempt._replace(payload=b"null"))
         # The last two outcomes are those of a worker that does not know the action.
         reply = await self._require("rule_out", token, holder, "done", "not_attempted", "missing", commands=[command])
         return reply.outcome == "done"
+
+    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+        """During a deploy, an older worker may refuse the call. That counts as an outage, so the leader asks again."""
+        if not self._has_ledger:
+            return await super()._look_up_successes(successes)
+        token, holder = fence_of(self._fence) or _NOBODY
+        with as_outage():
+            reply = await self._require("look_up", token, holder, "done", successes=list(map(Succeeded.of, successes)))
+        if len(reply.found) != len(successes):
+            why = f"a worker gave {len(reply.found)} answers for {len(successes)} commands"
+            raise unavailable(self.name, why, "correct the worker's reply to the action look_up")
+        return [protocol.FINDINGS.get(each, Found.UNKNOWN) for each in reply.found]
 
     async def _stored_fence(self) -> StoredFence | None:
         found = (await self._require("fence", *_NOBODY, "done")).fence
@@ -300,9 +314,9 @@ class ServiceResource(HandlerAdapter):
             return [unknown(why)] * len(commands)
         outcomes = []
         for command, verdict in zip(commands, reply.outcomes, strict=True):
-            if rejection := self._fence_errors.get(verdict.outcome):
-                self._rejections[token] = rejection(_reason(verdict))
-            outcomes.append(BEHIND if rejection else self._outcome(verdict, command))
+            if rejected := verdict.outcome in self._fence_errors:
+                self._rejections[token] = _rejection(verdict, token)
+            outcomes.append(BEHIND if rejected else self._outcome(verdict, command))
         return outcomes
 
     # -- one attempt ---------------------------------------------------------------------------------
@@ -335,7 +349,7 @@ class ServiceResource(HandlerAdapter):
 
     def _command(self, attempt: Attempt) -> Command:
         command = Command.of(attempt, self._configured_s.get(attempt.effect) or None)
-        if self._has_ledger:
+        if self._workers_keep_ledger:
             command.digest = attempt.digest
         return command
 
@@ -439,7 +453,7 @@ class ServiceResource(HandlerAdapter):
         if reply.clock:
             self._clocks.observe(reply.clock, sent, time.time())
         if action != "describe" and reply.outcome in self._fence_errors:
-            raise self._fence_errors[reply.outcome](_reason(reply))
+            raise _rejection(reply, token)
         return reply
 
     def _timeout_s(self, effect: str) -> float:
@@ -461,6 +475,12 @@ def _reply_to(call_id: str, status: int, body: bytes) -> Reply:
     if reply.call != call_id:
         raise NoAnswer(f"HTTP {status} with a reply to another call")
     return reply
+
+
+def _rejection(verdict: Verdict, token: FencingToken) -> FenceError:
+    if verdict.outcome == "stale_leader" and verdict.fence_token:
+        return stale_leader(_reason(verdict), token, verdict.fence_token.parsed())
+    return protocol.REJECTIONS[verdict.outcome](_reason(verdict))
 
 
 def _reason(reply: Verdict) -> str:

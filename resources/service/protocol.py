@@ -17,7 +17,8 @@ from msgspec import Meta, Raw, Struct
 from ...base import values
 from ...base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
 from ...base.token import FencingToken
-from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee
+from ...outbox.capabilities import Success
+from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Found, Guarantee
 
 CALL_HEADER = "Fencepost-Call"
 SIGNATURE_HEADER = "Fencepost-Signature"
@@ -43,13 +44,18 @@ STATUSES = {
 }
 """What an outcome of ``execute`` means for the attempt."""
 
+FINDINGS = {"done": Found.APPLIED, "not_applied": Found.NOT_APPLIED, "unknown": Found.UNKNOWN}
+"""What an outcome of ``query``, or an item of the reply to ``look_up``, says about a command."""
+
 REJECTIONS: dict[str, type[FenceError]] = {
     "stale_leader": StaleLeader,
     "duplicate_generation": DuplicateGeneration,
     "wrong_cluster": WrongCluster,
 }
 
-Action = Literal["describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release", "rule_out"]
+Action = Literal[
+    "describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release", "rule_out", "look_up"
+]
 SECONDS_MAX = 1e9
 Seconds = Annotated[float, Meta(ge=0, le=SECONDS_MAX)]
 Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
@@ -71,6 +77,22 @@ class LedgerFence(Struct):
     cluster_id: str
     token: Token
     holder: str
+
+
+class Succeeded(Struct):
+    """A command that has succeeded according to the log."""
+
+    operation_id: str
+    lane: str
+    incarnation: Digits
+    index: int
+
+    @classmethod
+    def of(cls, success: Success) -> Succeeded:
+        return cls(success.operation_id, success.lane, str(success.incarnation), success.position)
+
+    def parsed(self) -> Success:
+        return Success(self.operation_id, self.lane, int(self.incarnation), self.index)
 
 
 class Command(Struct, kw_only=True, omit_defaults=True):
@@ -150,6 +172,8 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     limit: int = 0
     owner: str = ""
     """For ``release``: the cluster from which the ledger is taken."""
+    successes: list[Succeeded] = []
+    """For ``look_up``: the commands whose records the leader asks about."""
 
 
 class EffectDescription(Struct, omit_defaults=True):
@@ -175,6 +199,8 @@ class Verdict(Struct, kw_only=True, omit_defaults=True):
     """With ``failed``: the rejection is the target's answer for the operation id, earlier attempts included."""
     result_omitted: bool = False
     """With ``done``: there was a result, but it could not be kept."""
+    fence_token: Token | None = None
+    """With ``stale_leader``: the higher token that the target has accepted, if the worker knows it."""
 
 
 class Reply(Verdict, kw_only=True, omit_defaults=True):
@@ -185,7 +211,11 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
     batch_limit: Annotated[int, Meta(ge=1)] = 1
     """For ``describe``: the most commands that the worker accepts in one call."""
     ledger: bool = False
-    """For ``describe``: whether the worker keeps a ledger, and so answers the actions from ``fence`` on."""
+    """For ``describe``: whether the worker keeps a ledger, and answers the actions from ``fence`` to ``rule_out``."""
+    look_up: bool = False
+    """For ``describe``: whether the worker also answers the action ``look_up``."""
+    found: list[str] = []
+    """For ``look_up``: a key of :data:`FINDINGS` for each success, in their order."""
     fence: LedgerFence | None = None
     outcomes: list[Verdict] = []
     """For ``execute_batch``: one for each command, in their order."""

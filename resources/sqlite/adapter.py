@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING
 from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.token import FencingToken
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
+from ...outbox.capabilities import Success
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
+from ..common.errors import as_outage
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.modes import check_step
 from ..common.ledger.pruning import Row, choose_pruned
@@ -34,6 +36,7 @@ from ..common.sql.ledger import (
     refusable,
     refusal_row,
 )
+from ..common.sql.successes import ids_of, judge_successes
 from . import tables
 from .batch import Batch
 from .connection import SqliteConnection
@@ -87,6 +90,10 @@ class SqliteResource(LedgerAdapter):
     def guarantee_reason(self) -> str:
         return self._connection.shortfall
 
+    @property
+    def _has_ledger(self) -> bool:  # type: ignore[override]  # Nothing sets it.
+        return self.absence_is_final
+
     # -- the port: a thin asyncio shell ---------------------------------------------------------------
 
     def _required_fields(self, effect: str) -> set[str]:
@@ -118,6 +125,19 @@ class SqliteResource(LedgerAdapter):
 
     async def query(self, attempt: Attempt) -> Answered:
         return await self._thread.call(self._query, attempt)
+
+    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+        """This waits for the current batch. A second connection could pair a replaced file with the old file's WAL."""
+
+        def read() -> list[Found]:
+            with self._connection.transaction(write=False) as connection:
+                rows = connection.execute(tables.FIND_MISSING, (self.name, ids_of(successes), self.name)).fetchall()
+            return judge_successes(successes, rows, self._cluster_id, self._claimed.token)
+
+        with contextlib.suppress(ResourceUnavailable):  # If the file was replaced, the second call opens the new one.
+            return await self._thread.call(read)
+        with as_outage():
+            return await self._thread.call(read)
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         return await self._thread.call(self._forget, token, holder, below, limit)

@@ -27,6 +27,7 @@ from ...base.errors import (
     OperationIdReused,
     OutcomeUnknown,
     ResourceUnavailable,
+    StaleLeader,
     TokenMissing,
     WrongCluster,
 )
@@ -36,7 +37,7 @@ from ...outbox.resource import FenceMode
 from ...resources.common.http.client import HttpClient
 from ...resources.common.http.request import InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
-from ...resources.http.proxied import PROXY_HEADER
+from ...resources.http.proxied import FENCE_HEADER, PROXY_HEADER
 from ...transport.http.messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of
 from .settings import ProxySettings
 from .store import FenceHeaders, MarkState, ProxyStore, StoredResponse
@@ -283,6 +284,8 @@ def _refusal(error: FencepostError) -> HttpAnswer:
     status = next((number for kind, number in _STATUS if isinstance(error, kind)), 400)
     answer = problem_of(error, status)
     more = ((PROXY_HEADER, error.code), *((("Retry-After", "1"),) if status in (409, 503) else ()))
+    if isinstance(error, StaleLeader) and error.fence_token:
+        more = (*more, (FENCE_HEADER, str(error.fence_token)))
     return answer._replace(headers=more)
 
 

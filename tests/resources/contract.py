@@ -76,8 +76,9 @@ class FencedContract(QueryContract):
     async def test_a_lower_claim_is_refused_and_recorded(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(5), "n2")
-        with pytest.raises(StaleLeader, match=r"1\.3.*1\.5"):
+        with pytest.raises(StaleLeader, match=r"1\.3.*1\.5") as refused:
             await resource.claim(token(3), "n1")
+        assert refused.value.fence_token == token(5)
         (refusal,) = subject.ledger().refusals
         assert (refusal.token, refusal.holder) == (token(3), "n1")
         assert (refusal.stored, refusal.stored_holder) == (token(5), "n2")

@@ -43,12 +43,16 @@ def answer(
     """
     if known is not None and known.digest == attempt.digest:
         return Answered(Found.APPLIED, known.result)
-    if known is not None or forgotten == NOTHING_FORGOTTEN:
+    if known is not None or would_be_kept(claimed.incarnation, attempt.index, forgotten):
         return Answered(Found.NOT_APPLIED)
+    return UNKNOWN
+
+
+def would_be_kept(incarnation: int, index: int, forgotten: tuple[int, int]) -> bool:
+    """Whether a ledger that has dropped its records up to ``forgotten`` would still have that of this command."""
     # Log indexes are comparable only within one incarnation. After a restore we cannot tell in which incarnation the
-    # earlier attempts were made, so the answer is unknown.
-    is_above = claimed.incarnation == FIRST_INCARNATION and attempt.index > forgotten[1]
-    return Answered(Found.NOT_APPLIED) if is_above else UNKNOWN
+    # earlier attempts were made, so the command's record may have had any position.
+    return forgotten == NOTHING_FORGOTTEN or (incarnation == FIRST_INCARNATION and index > forgotten[1])
 
 
 class Lookup(NamedTuple):

@@ -88,11 +88,11 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
     if token > stored.token:
         return True
     if token < stored.token:
-        raise StaleLeader(
-            f"resource {resource!r} refuses token {token} of {holder}: "
-            f"it has accepted {stored.token} of {stored.holder}",
-            next_step="none needed: a newer leader is active and this one steps down",
-        )
+        refusal = f"resource {resource!r} refuses token {token} of {holder}"
+        accepted = f"it has accepted {stored.token} of {stored.holder}"
+        if stored.token.incarnation > token.incarnation:
+            accepted += ", so a restored copy of this cluster has used the resource"
+        raise stale_leader(f"{refusal}: {accepted}", token, stored.token)
     if holder != stored.holder:
         # Two nodes hold the same token. That means a double vote, or two nodes running on copies of one directory.
         raise DuplicateGeneration(
@@ -100,6 +100,19 @@ def check_fence(resource: str, stored: StoredFence | None, cluster: str, token: 
             next_step="stop both nodes and compare their data directories: one of them may be a copy",
         )
     return False
+
+
+def stale_leader(message: str, token: FencingToken, fence_token: FencingToken) -> StaleLeader:
+    """The error for a resource that refuses ``token``, because it has accepted ``fence_token``."""
+    next_step = "none needed: a newer leader is active and this one steps down"
+    if fence_token.incarnation > token.incarnation:
+        next_step = (
+            "if the restored copy replaces this cluster, stop this cluster; otherwise stop the copy, and see how to "
+            f"move this cluster past incarnation {fence_token.incarnation}: fencepost check health"
+        )
+    error = StaleLeader(message, next_step=next_step)
+    error.fence_token = fence_token
+    return error
 
 
 def check_kept(resource: str, stored: StoredFence | None, claimed: FencingToken | None) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, TypeVar, cast
@@ -11,13 +11,16 @@ from typing import Any, TypeVar, cast
 from ....base.errors import ConfigurationError, FenceError, FencepostError
 from ....base.logs import get_logger
 from ....base.mailbox import Mailbox
-from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, StoredFence
-from ....resources.common.errors import misconfigured, unavailable
+from ....base.token import FencingToken
+from ....outbox.capabilities import Success
+from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Found, StoredFence
+from ....resources.common.errors import as_outage, misconfigured, unavailable
 from ....resources.common.handlers import CLAIM_TIMEOUT_S
 from ....resources.common.ledger.records import log_refusal
 from ....resources.common.outcomes import again, doubt, replay, unknown, waits
+from ....resources.common.sql.successes import judge_successes
 from ....resources.python.call import Call, run_blocking
-from ....resources.python.endings import described
+from ....resources.python.endings import Interrupted, described
 from ....resources.python.handler import HandlerRecord
 from ....resources.python.runner import Leader
 from ...sources.drivers import Steps
@@ -83,12 +86,32 @@ class DatabaseLedger:
         self._pruned = pruned.begin
         return pruned.more
 
+    async def look_up_successes(
+        self, cluster: str, claimed: FencingToken | None, successes: Sequence[Success]
+    ) -> list[Found]:
+        """Raises only :class:`ResourceUnavailable`. It creates no tables, since a restore may be about to do so."""
+
+        async def read() -> list[Found]:
+            async with transaction(self._name, self._connect, awaits=self.awaits, reading=True) as opened:
+                await opened.run(LedgerSteps.prepare)
+                rows = await opened.run(LedgerSteps.find_missing, successes)
+            return judge_successes(successes, rows, cluster, claimed)
+
+        with as_outage():
+            try:
+                return await self._call(read)
+            except FencepostError as error:
+                if isinstance(error.__cause__, Interrupted):
+                    raise
+            return await self._call(read)  # A pool discards a dead connection only after that connection has failed.
+
     async def call(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         """From the event loop, run steps in a transaction of their own. Raises only :class:`FencepostError`."""
+        return await self._call(lambda: self._transact(steps, *arguments))
 
+    async def _call(self, transact: Callable[[], Coroutine[Any, Any, T]]) -> T:
         def work(_: None) -> Any:
-            transact = self._transact(steps, *arguments)
-            return transact if self.awaits else run_blocking(transact)
+            return transact() if self.awaits else run_blocking(transact())
 
         threads = self._threads = self._threads or ThreadPoolExecutor(self._threads_max, f"ledger-{self._name}")
         handler, mailbox = HandlerRecord(work, self.awaits, CLAIM_TIMEOUT_S), Mailbox(asyncio.get_running_loop())

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ....base.token import FencingToken
-from ....outbox.resource import Attempt, Fence, Guarantee, StoredFence
+from ....outbox.capabilities import Success
+from ....outbox.resource import Attempt, Fence, Found, Guarantee, StoredFence
 from ....resources.common.adapter import LocalFenceAdapter, fence_of
 from ....resources.common.errors import misconfigured
 from ....resources.python.adapter import PythonResource
@@ -20,6 +21,7 @@ class DatabaseResource(PythonResource):
     """The resource that ``Outbox.database`` adds to a node. It keeps its fence in the database's ledger."""
 
     refusal_is_definite = True
+    _has_ledger = True
     no_modes = ("fencepost cannot see which tables its handlers write to", "let only the handlers' role write to them")
     _runner: DatabaseRunner
 
@@ -57,6 +59,10 @@ class DatabaseResource(PythonResource):
     async def _rule_out(self, token: FencingToken, holder: str, attempt: Attempt) -> bool:
         await self._runner.ledger.rule_out(Leader(self._cluster_id, token, holder), attempt)
         return True
+
+    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+        claimed = self._fence.token if self._fence else None
+        return await self._runner.ledger.look_up_successes(self._cluster_id, claimed, successes)
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         return await self._runner.ledger.forget(Leader(self._cluster_id, token, holder), below, limit)

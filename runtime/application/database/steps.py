@@ -16,11 +16,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from ....base.errors import ConfigurationError, FenceError
+from ....outbox.capabilities import Success
 from ....outbox.resource import Attempt, AttemptOutcome, StoredFence
 from ....resources.common.ledger.pruning import PruneResult, Row, choose_pruned
 from ....resources.common.ledger.records import check_fence, check_kept, check_release
 from ....resources.common.outcomes import Known, doubt, replay, superseded, waits
 from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
+from ....resources.common.sql.successes import check_primary, ids_of, lanes_of
 from ....resources.postgres import guard_tables
 from ....resources.postgres import tables as postgres
 from ....resources.python.runner import Leader
@@ -146,6 +148,17 @@ class LedgerSteps:
             yield guard.LEAVE, ()
         known = yield from self._record(attempt)
         return None if known == _BAR else known
+
+    def find_missing(self, successes: Sequence[Success]) -> Steps[list[tuple[Any, ...]] | None]:
+        """The rows of ``FIND_MISSING``, or None if there is no ledger. These steps lock no row and write nothing."""
+        if self._sqlite:
+            has_ledger = yield sqlite.HAS_TABLES, ()
+            find = self._sql(sqlite.FIND_MISSING, self._name, ids_of(successes), self._name)
+        else:
+            [(read_only, has_ledger, *_)] = yield postgres.BEFORE_FIND_MISSING, ()
+            check_primary(self._name, read_only)
+            find = self._sql(postgres.FIND_MISSING, self._name, ids_of(successes), lanes_of(successes))
+        return (yield find) if has_ledger else None
 
     def rule_out(self, leader: Leader, attempt: Attempt) -> Steps[None]:
         """Keep this attempt and all earlier ones from being applied from now on, wherever they may still be waiting."""

@@ -172,6 +172,18 @@ class Transaction:
         database = await self._execute(_describe)
         self._steps, self.is_sqlite = LedgerSteps(self._resource, database), database.sqlite
 
+    async def begin_reading(self) -> None:
+        """Like :meth:`begin`, but without SQLite's write lock, which a handler may hold for long."""
+        connection = self.connection
+        if isinstance(connection, sqlite3.Connection):
+            if not connection.in_transaction:
+                connection.execute("BEGIN")
+        elif is_django(connection) and connection.vendor == "sqlite" and connection.get_autocommit():
+            # Django may be set up to take the lock in every transaction, and a single query needs no transaction.
+            self._steps, self.is_sqlite = LedgerSteps(self._resource, Database(sqlite=True, autocommit=False)), True
+            return
+        await self.begin()
+
     async def _synchronously(self, function: Callable[[Any], Any]) -> Any:
         return await self.connection.run_sync(function) if self._awaits else function(self.connection)
 
@@ -210,7 +222,9 @@ class Transaction:
 
 
 @asynccontextmanager
-async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool) -> AsyncIterator[Transaction]:
+async def transaction(
+    resource: str, connect: Callable[[], Any], *, awaits: bool, reading: bool = False
+) -> AsyncIterator[Transaction]:
     """A transaction on the connection that ``connect`` returns, which is closed or given back afterwards."""
     raised: list[BaseException] = []
 
@@ -221,13 +235,13 @@ async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool
     async with AsyncExitStack() as stack:
         opened = Transaction(resource, stack, await borrow(stack, connect, awaits=awaits), awaits=awaits)
         stack.push(remember)
-        await opened.begin()
+        await (opened.begin_reading() if reading else opened.begin())
         stack.push(remember)
         yield opened
-        unsynced = await opened.run(lambda _: durability.left_unsynced()) if opened.is_sqlite else ""
+        unsynced = await opened.run(lambda _: durability.left_unsynced()) if opened.is_sqlite and not reading else ""
     if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
         raise raised[-1]
-    # Also after a transaction that only read: the record that it saw may be from a process that died before this line.
+    # A query or a repeated attempt syncs too, because the writer of the record may have died before this line.
     if unsynced and awaits:
         await asyncio.to_thread(durability.sync, unsynced)
     elif unsynced:

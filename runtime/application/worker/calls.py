@@ -14,7 +14,7 @@ from ....base.logs import get_logger
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.health.facts import Facts, ResourceFacts
 from ....outbox.health.findings import assess
-from ....outbox.resource import Found, Guarantee
+from ....outbox.resource import Guarantee
 from ....outbox.state.codec import OMITTED_RESULT
 from ....resources.common.handlers import TIMEOUT_NS
 from ....resources.python.runner import HandlerRunner, Leader
@@ -27,7 +27,7 @@ from .commands import Job, execute_all, explained, rejection_of
 from .secrets import WorkerSecrets
 
 _CALLS = msgspec.json.Decoder(WorkerCall)
-_FINDINGS = {Found.APPLIED: "done", Found.NOT_APPLIED: "not_applied", Found.UNKNOWN: "unknown"}
+_FINDINGS = {found: outcome for outcome, found in protocol.FINDINGS.items()}
 _WEAKEST_FIRST = (Guarantee.NAKED, Guarantee.KEYED, Guarantee.FENCED)
 _LOG = get_logger("fencepost.worker")
 
@@ -68,7 +68,7 @@ class CallHandler:
             _LOG.warning("call_refused", status=error.status, error=str(error))
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
         except FenceError as error:
-            reply = Reply(outcome=rejection_of(error), error=explained(error))
+            reply = Reply(**msgspec.structs.asdict(rejection_of(error)))
         except FencepostError as error:
             reply = Reply(outcome="unknown", error=explained(error))
             _LOG.warning("call_failed", error=reply.error)
@@ -122,7 +122,9 @@ class CallHandler:
             effects = {} if runner is None else runner.effects
             described = {name: EffectDescription(protocol.seconds_of(it.timeout_ns)) for name, it in effects.items()}
             ledger = isinstance(runner, DatabaseRunner)
-            return Reply(outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX, ledger=ledger)
+            return Reply(
+                outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX, ledger=ledger, look_up=ledger
+            )
         if runner is None:
             # For a claim, "missing" would wrongly say that the resource has no claim hook.
             outcome = "not_attempted" if call.action == "claim" else "missing"
@@ -133,7 +135,7 @@ class CallHandler:
                 return Reply(outcome="missing")
             await runner.claim(leader, call.timeout_s)
             return Reply(outcome="done")
-        if isinstance(runner, DatabaseRunner) and call.action in ("fence", "forget", "release"):
+        if isinstance(runner, DatabaseRunner) and call.action in ("fence", "forget", "release", "look_up"):
             return await _of_ledger(runner, leader, call)
         if isinstance(runner, DatabaseRunner) and call.action == "rule_out" and call.command:
             call.command.payload_base64 = None  # It is not needed, and so cannot be invalid.
@@ -184,6 +186,10 @@ async def _of_ledger(runner: DatabaseRunner, leader: Leader, call: WorkerCall) -
         stored = await runner.ledger.fence()
         fence = stored and protocol.LedgerFence(stored.cluster, protocol.Token.of(stored.token), stored.holder)
         return Reply(outcome="done", fence=fence)
+    if call.action == "look_up":
+        successes = [each.parsed() for each in call.successes]
+        found = await runner.ledger.look_up_successes(leader.cluster_id, leader.token, successes)
+        return Reply(outcome="done", found=[_FINDINGS[each] for each in found])
     if call.action == "forget":
         result = await runner.ledger.forget(leader, call.below, call.limit)
     else:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ....base.errors import FenceError, FencepostError
+from ....base.errors import FenceError, FencepostError, StaleLeader
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ....outbox.state.codec import OMITTED_RESULT
@@ -62,9 +62,12 @@ async def execute_all(runner: HandlerRunner, leader: Leader, jobs: Sequence[Job]
         raise
 
 
-def rejection_of(error: FenceError) -> str:
-    """The outcome that reports this rejection of a token."""
-    return next((name for name, each in protocol.REJECTIONS.items() if isinstance(error, each)), "not_attempted")
+def rejection_of(error: FenceError) -> Verdict:
+    """The verdict that reports this rejection of a token."""
+    outcome = next((name for name, each in protocol.REJECTIONS.items() if isinstance(error, each)), "not_attempted")
+    if isinstance(error, StaleLeader) and error.fence_token:  # The leader derives the next step from the token.
+        return Verdict(outcome=outcome, error=storable(error.message), fence_token=protocol.Token.of(error.fence_token))
+    return Verdict(outcome=outcome, error=explained(error))
 
 
 def explained(error: FencepostError) -> str:
@@ -88,7 +91,7 @@ async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | 
     try:
         outcome = await runner.finish(call) if isinstance(call, Call) else call
     except FenceError as error:
-        return Verdict(outcome=rejection_of(error), error=explained(error))
+        return rejection_of(error)
     except FencepostError as error:  # The handler's database cannot be used, and nothing was applied.
         outcome = waits(explained(error))
     if outcome.status is AttemptStatus.SUCCEEDED:

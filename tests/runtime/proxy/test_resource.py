@@ -65,8 +65,9 @@ async def test_proxied_resource_is_fenced_and_reports_its_guarantee(
         assert await new.claim(FencingToken(1, 2), "n2") == Fence(FencingToken(1, 1), "n1")
         with pytest.raises(StaleLeader):
             await one(old, 1, "b")
-        with pytest.raises(StaleLeader):
+        with pytest.raises(StaleLeader) as refused:
             await old.claim(FencingToken(1, 1), "n1")
+        assert refused.value.fence_token == FencingToken(1, 2)
         replayed = await one(new, 2, "a")
         assert (replayed.status, replayed.replayed) == (AttemptStatus.SUCCEEDED, True)
         assert proxy.api.rows("effects") == ["a"]

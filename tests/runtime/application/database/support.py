@@ -7,15 +7,19 @@ from functools import partial
 
 import pytest
 
-from fencepost import EffectContext, Node, Outbox
+from fencepost import EffectContext, Node, Outbox, Worker
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.ledgers import postgres as audit
 from fencepost.outbox.resource import Attempt
 from fencepost.outbox.state.codec import digest_fields
 from fencepost.resources.common.ledger.audit import read_ledger
+from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 
+from ....resources.adapters import make_adapter
 from ....servers.postgres import run_aside
+from ..worker.processes import SECRET
+from ..worker.serving import served
 
 OLD, NEW = FencingToken(1, 1), FencingToken(1, 2)
 SCHEMA = (
@@ -172,6 +176,16 @@ class Bank:
         if token:
             await resource.claim(token, holder(token))
         return resource
+
+
+async def through_worker(bank, **options):
+    worker = bank.stack.enter_context(closing(Worker(bank.outbox(), secret=SECRET)))
+    url = await bank.stack.enter_async_context(served(worker.asgi()))
+    settings = {"url": url, "effects": {"pay": ServiceEffect()}, "guarantee_name": "fenced", "secret": SECRET}
+    resource = make_adapter(ServiceResource, "db", **settings, **options)
+    bank.stack.push_async_callback(resource.close)
+    await resource.open()
+    return resource
 
 
 def holder(token):

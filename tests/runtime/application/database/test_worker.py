@@ -1,31 +1,18 @@
 """A database behind a `service` resource."""
 
 import asyncio
-from contextlib import closing
 
 import pytest
 
-from fencepost import Command, CommandInvalid, ResourceUnavailable, StaleLeader, Wait, Worker, WrongCluster
+from fencepost import Command, CommandInvalid, ResourceUnavailable, StaleLeader, Wait, WrongCluster
 from fencepost.api.commands import CancelCommand
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import AttemptStatus, Found
-from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 
-from ....resources.adapters import make_adapter
 from ....waiting import eventually_async
 from ..worker.processes import SECRET, WorkerProcess
-from ..worker.serving import outbox_of, served, service
-from .support import NEW, OLD, attempt, outcome_of, using
-
-
-async def through_worker(bank, **options):
-    worker = bank.stack.enter_context(closing(Worker(bank.outbox(), secret=SECRET)))
-    url = await bank.stack.enter_async_context(served(worker.asgi()))
-    settings = {"url": url, "effects": {"pay": ServiceEffect()}, "guarantee_name": "fenced", "secret": SECRET}
-    resource = make_adapter(ServiceResource, "db", **settings, **options)
-    bank.stack.push_async_callback(resource.close)
-    await resource.open()
-    return resource
+from ..worker.serving import outbox_of, service
+from .support import NEW, OLD, attempt, outcome_of, through_worker, using
 
 
 @using("sqlite:sqlite3", "postgres:session+asyncpg")
