@@ -55,6 +55,10 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations: {summary: "Due work of {{ $labels.subject }} {{ $labels.name }} does not advance"}
+      - alert: FencepostDataLost
+        expr: max by (job) (max_over_time(fencepost_findings{cause=~"disagreement|lost-effects"}[2m])) > 0
+        labels: {severity: critical}
+        annotations: {summary: "The log or a database of {{ $labels.job }} has gone back in time"}
       - alert: FencepostUnhealthy
         expr: max by (job) (max_over_time(fencepost_findings{severity!~"paused|notice"}[2m])) > 0
         for: 15m

@@ -20,6 +20,7 @@ SERIES = {
     "DiskLow": ("disk_low", "0x20", "1x20"),
     "DiskSlow": ("disk_slow", "0x18 1 1", "1x20"),
     "WorkStalled": ('findings cause="stalled",severity="degraded"', "0x17 1 0 0", "0x10 1x7 0 1"),
+    "DataLost": ('findings cause="lost-effects",severity="attention"', "1x5 0x15", "0x19 1"),
     "Unhealthy": ('findings severity="attention"', "0x15 1x5", "1x20"),
     "ResourceInactive": ('resource_activation state="active"', "1x19 0", "0x20"),
     "ResourceFailing": ('resource_health state="failing"', "0x19 1", "0x15 1x5"),

@@ -6,9 +6,11 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.resources.registry import built_in_kinds
 
 from ..cli.running import run
@@ -105,6 +108,7 @@ class Script:
         named = {int(port) for block in found for port in _ADDRESS.findall(block.text)}
         self.distance = free_distance({near for port in named for near in (port, port + 100)})
         self.lines = ["exec 2>&1"]
+        self.needs_postgres = any(runs(block) and "$PGHOST" in block.text for block in found)
         for number, block in enumerate(found):
             self._take(number, block)
 
@@ -140,7 +144,7 @@ class Script:
     def inward(self, text: str) -> str:
         return _ADDRESS.sub(lambda found: f"127.0.0.1:{int(found[1]) - self.distance}", text)
 
-    def run(self) -> Iterator[tuple[str, Command, str, int]]:
+    def run(self, **variables: str) -> Iterator[tuple[str, Command, str, int]]:
         """Run the page, then yield (location, command, output, status) for each command that was reached."""
         programs, temporary = self.scratch / ".bin", self.scratch / ".tmp"
         programs.mkdir()
@@ -150,6 +154,7 @@ class Script:
             (programs / name).chmod(0o755)
         environment = {
             **os.environ,
+            **variables,
             "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}",
             "PYTHONPATH": str(ROOT / "src"),
             "HOME": str(self.scratch),
@@ -191,6 +196,19 @@ def end_session(leader: int) -> None:
         return
 
 
+@contextlib.contextmanager
+def scratch_postgres() -> Iterator[dict[str, str]]:
+    """Run a server for one page, and yield the variables that lead to it."""
+    if not shutil.which("psql"):
+        pytest.skip("PostgreSQL is not installed")
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder).chmod(0o755)  # The server may run as another user.
+        server = PostgresServer(Path(folder))
+        server.options["wal_level"] = "logical"
+        with server:
+            yield {"PGHOST": "127.0.0.1", "PGPORT": str(server.port), "PGUSER": "owner"}
+
+
 def _page(page: Path) -> Any:
     """Only the README runs in the quick suite."""
     slow = page_id(page) != "README.md"
@@ -202,8 +220,10 @@ def _page(page: Path) -> Any:
 @pytest.mark.parametrize("page", [_page(page) for page in PAGES if any(map(runs, blocks(page, ROOT)))], ids=page_id)
 def test_the_commands_of_each_page_print_the_output_that_the_page_shows(page: Path, tmp_path: Path) -> None:
     script = Script(page, tmp_path)
+    with scratch_postgres() if script.needs_postgres else contextlib.nullcontext({}) as variables:
+        results = list(script.run(**variables))
     ran = 0
-    for place, command, output, status in script.run():
+    for place, command, output, status in results:
         ran += 1
         said = f"{place}: $ {command.line}\n{output}"
         assert status == command.exits, f"{said}\nexited with {status} and not {command.exits}"
