@@ -16,6 +16,7 @@ from ..base.token import token_json
 from ..base.values import json_or_text
 from ..leases.state import codec as coordination
 from ..outbox.state.codec import (
+    Abandon,
     Activation,
     Cancel,
     Command,
@@ -25,8 +26,10 @@ from ..outbox.state.codec import (
     Election,
     Enqueue,
     Expiry,
+    Losses,
     Outcome,
     OutcomeRow,
+    Redo,
     Redrive,
     Resolve,
     Retention,
@@ -59,6 +62,9 @@ TYPES: dict[type, str] = {
     Definitions: "definitions",
     Enqueue: "enqueue",
     Retry: "retry",
+    Losses: "losses",
+    Abandon: "abandon",
+    Redo: "redo",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -179,6 +185,10 @@ def summary(row: Mapping[str, Any]) -> str:
         case "counterpart":
             accepted = f", accepted by {content['by']}" if content.get("by") else ""
             return f"record of {content['key']}{accepted}" + _note({"note": "", **content})
+        case "losses":
+            return f"lost {content['lost']}s of {content['name']}, {content['status']}: {', '.join(content['ids'])}"
+        case "abandon" | "redo":
+            return f"{content['type']} {', '.join(content['ids'])}" + _note(content)
         case "uncertain":
             return f"possibly executed at {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "level" | "token.create" | "token.revoke" | "cert.revoke":

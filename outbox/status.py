@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
+from typing import NamedTuple
 
 from msgspec import UNSET, Struct, UnsetType
 
@@ -27,7 +28,7 @@ class HealthState(StrEnum):
     """An operator has paused the resource."""
 
 
-class Cause(Struct, frozen=True):
+class Cause(NamedTuple):
     """Something that holds up work, and what an operator can do about it."""
 
     message: str

@@ -81,7 +81,8 @@ from .instances import InstanceRecorder
 from .machines import state_machines
 from .missing_machine import NoApplication, ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
-from .sources.agreement.records import Records
+from .sources.agreement.repairs import RepairCalls
+from .sources.agreement.store import CounterpartStore
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
 
@@ -399,7 +400,7 @@ class WiredNode:
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
-        self._records = Records(self.directory, loop, self.machine, effects, self.levels, rows.require_leader)
+        self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),
@@ -408,7 +409,7 @@ class WiredNode:
             CommandCalls(
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
-            *(rows, self._records),
+            *(rows, RepairCalls(self._records, rows.require_leader, lambda: self.sources.uncompared())),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(

@@ -12,7 +12,7 @@ from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.progress_watch import ProgressWatch
 from ..outbox.dispatch.resource_session import ASSESS_NS
 from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
-from ..outbox.health.findings import assess
+from ..outbox.health.findings import assess, without_echoes
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.status import Finding, Severity
@@ -69,7 +69,7 @@ class HealthMonitor(LoopObserver):
             health.tracker.show(found, facts.now_ns)
         if self._effects.token is not None and not facts.catching_up:
             self._log(found)
-        return found
+        return without_echoes(found)
 
     def _facts(self) -> Facts:
         loop, effects, history = self._loop, self._effects, self._history()
@@ -83,9 +83,9 @@ class HealthMonitor(LoopObserver):
             resources[session.name].dispatch = session.facts(now_ns)
         for name, wait in waits.items():
             resources[name].longest_wait, resources[name].explanation = wait, effects.explanation(wait.command)
-        records = self._sources.records
+        messages = self._sources.records.messages()
         sources = {name: each.facts(now_ns) for name, each in self._sources.health().items()}
-        sources |= {name: SourceFacts(defined=False, counted=True) for name in records.vanished() if applied}
+        sources |= {name: SourceFacts(defined=False, counted=True) for name in messages.log.vanished if applied}
         return Facts(
             now_ns=now_ns,
             stall_after_ns=self._stall_after_ns,
@@ -94,7 +94,8 @@ class HealthMonitor(LoopObserver):
             time_error_ns=loop.cluster_time.error_ns(),
             resources=resources,
             sources=sources,
-            disagreements=[astuple(each) for each in records.disagreements()],
+            disagreements=[astuple(each) for each in messages.disagreements()],
+            lost_effects=messages.lost_effects(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
         )
 
@@ -113,10 +114,17 @@ class HealthMonitor(LoopObserver):
         needing = {
             (each.subject, each.name, each.cause): each
             for each in found
-            if each.severity is Severity.ATTENTION or (each.subject, each.cause) in _LASTING
+            if each.severity is Severity.ATTENTION
+            or (each.subject, each.cause) in _LASTING
+            or each.cause == "disagreement"
         }
         for key, each in needing.items():
-            if key not in self._logged:
+            if key in self._logged:
+                continue
+            if each.cause == "disagreement":
+                subject = f"{each.subject} {each.name}"
+                _LOG.error("histories_disagree", subject=subject, error=each.message, next_step=each.remedy)
+            else:
                 fields = {each.subject: each.name, "cause": each.cause}
                 _LOG.error("needs_attention", **fields, error=each.message, next_step=each.remedy)
         self._logged = set(needing)

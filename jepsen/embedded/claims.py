@@ -16,7 +16,7 @@ from typing import Any
 from ...base.errors import ConfigurationError, FencepostError
 from ...base.token import FencingToken
 from ...runtime.application.definitions import ResourceFactory
-from ...runtime.sources.agreement.comparison import DISPOSABLE
+from ...runtime.sources.agreement.cluster_ids import DISPOSABLE
 from ...runtime.sources.settings import SourceSettings
 
 __all__ = ["DISPOSABLE", "free_source", "in_use", "take_ledger"]

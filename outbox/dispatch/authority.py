@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeGuard
 
+from ...base.errors import DuplicateGeneration, FenceError, StaleLeader
 from ...base.token import FencingToken
 
 
@@ -31,3 +33,9 @@ class Authority:
 
     def revoke(self) -> None:
         self._revoked = True
+
+    def is_deposed_by(self, error: BaseException | None) -> TypeGuard[FenceError]:
+        """Whether a fence has refused this token, and a leader of a later term could pass that fence."""
+        if isinstance(error, StaleLeader):
+            return error.fence_token is None or error.fence_token.incarnation <= self.token.incarnation
+        return isinstance(error, DuplicateGeneration)

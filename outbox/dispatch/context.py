@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from ...base.token import FencingToken
 from ...raft.ports import Clock, Randomness
 from ...raft.reports import Pause
 from ..resource import Resource
-from ..state.codec import TIME_NS_MAX, OutcomeRow, Retention
+from ..state.codec import OutcomeRow, Retention
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
 from ..status import Cause
@@ -21,22 +20,7 @@ from .definition import Definition
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
 from .proposing import NodeLoop
-
-MOMENTARY = Cause("", "")
-"""A hold that is part of a normal start, and is not reported."""
-
-
-class Guard(Protocol):
-    """Knows whether this log may have forgotten something that a source or a fence remembers."""
-
-    def hold(self, token: FencingToken) -> Cause | None:
-        """Why the leader with this token must not use any resource, or end commands at their deadlines."""
-
-    def prunable(self, below: int) -> int:
-        """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""
-
-    def claim_refused(self, name: str, step_down: Callable[[], None]) -> None:
-        """A resource has refused this leader's claim. The guard calls ``step_down``, unless it begins a hold."""
+from .sources import SourceGate
 
 
 @dataclass(slots=True)
@@ -76,13 +60,9 @@ class EffectsContext:
     stale_refusals: dict[str, int] = field(default_factory=dict)
     late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
-    guard: Guard | None = None
+    gate: SourceGate = field(default_factory=SourceGate)
     held: Cause | None = None
-    """The guard's hold that is in force in this term."""
-    cleared_ns: int = TIME_NS_MAX
-    """A command with a later not-before time waits, because a source may hold an unread cancellation of it."""
-    late_source: str = ""
-    """A source that has kept such commands waiting for longer than they wait by default."""
+    """The gate's hold that is in force in this term."""
     step_down_reasons: dict[str, str] = field(default_factory=dict)
     """By resource: why another node should lead. The leader drains, and steps down if a reason is still here."""
     running_apart: Batch | None = None

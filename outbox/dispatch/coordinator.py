@@ -31,7 +31,7 @@ from ..status import BlockedLanes, Paused, ResourceStatus
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .calls.runtime import EffectsRuntime, GuardedRuntime
-from .context import EffectsContext, Guard
+from .context import EffectsContext
 from .definition import Definition
 from .explanations import own_reason, pause_warnings, unread_reason
 from .limits import backlog_status
@@ -39,6 +39,7 @@ from .modes import seen_mode
 from .proposing import NodeLoop
 from .replacements import Replacements
 from .resource_session import ResourceSession
+from .sources import SourceGate
 from .tenure import Tenure
 
 _LOG = get_logger("fencepost.effects")
@@ -115,15 +116,13 @@ class EffectsCoordinator:
         if self.acting is not None:
             self.acting.record_definitions()
 
-    def set_guard(self, guard: Guard) -> None:
-        self._context.guard = guard
+    def set_gate(self, gate: SourceGate) -> None:
+        self._context.gate = gate
 
-    def clear_scheduled(self, cleared_ns: int, late_source: str) -> None:
-        """Set :attr:`EffectsContext.cleared_ns` and :attr:`EffectsContext.late_source`."""
-        before_ns = self._context.cleared_ns
-        if cleared_ns > before_ns and self._tenure and self._tenure.has_come_due(before_ns):
-            self._node_loop.wake()
-        self._context.cleared_ns, self._context.late_source = cleared_ns, late_source
+    @property
+    def reloads(self) -> int:
+        """A number that rises whenever a resource is added, replaced or removed."""
+        return self.replacements.count
 
     @property
     def resources(self) -> dict[str, Resource]:
@@ -307,6 +306,8 @@ class EffectsCoordinator:
             return f"resource {name!r} is paused, until  {suggested('resource resume', name)}"
         if self._tenure is None or (session := self._tenure.session(name)) is None:
             return ""
+        if reason := self._context.gate.why_withheld(command):
+            return reason
         if command.not_before_ns > self._node_loop.cluster_time_ns():
             return "its not-before time has not been reached"
         if command.state is CommandState.IN_DOUBT and not session.last_error:
@@ -314,7 +315,7 @@ class EffectsCoordinator:
         if session.state is not ActivationState.ACTIVE:
             return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
         if session.dispatcher.queue.awaits_clearance(command):
-            return unread_reason(self._context.late_source)
+            return unread_reason(self._context.gate.late_source)
         return ""
 
     def explanation(self, command: CommandRecord) -> str:

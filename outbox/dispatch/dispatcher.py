@@ -21,7 +21,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
+from ...base.errors import FenceError, ResourceUnavailable, StaleLeader
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
 from ..capabilities import capabilities
@@ -67,6 +67,7 @@ class Dispatcher:
     """Takes commands in order, proposes their dispatch, executes them and proposes their outcomes.
 
     Starts suspended. ``on_trouble`` is called when the resource refuses the token or is unreachable.
+    ``may_start`` is asked before each batch.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class Dispatcher:
         authority: Authority,
         on_trouble: Callable[[BaseException], None],
         on_success: Callable[[], None],
+        may_start: Callable[[], bool],
     ) -> None:
         self._context = context
         self._managed = managed
@@ -87,6 +89,7 @@ class Dispatcher:
         self._authority = authority
         self._on_trouble = on_trouble
         self._on_success = on_success
+        self._may_start = may_start
         self.queue = DispatchQueue(
             resource.effects,
             dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK,
@@ -179,17 +182,17 @@ class Dispatcher:
         # Propose collected outcomes first: the log must have a command's outcome before the next dispatch in its lane.
         self._outcomes.flush()
         queue = self.queue
-        if queue.is_empty or self._suspended or self.paused or self._managed.outgoing:
+        if queue.is_empty or self._suspended or self.paused or self._managed.outgoing or self._context.held:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
-        queue.wake(cluster_now, self._context.cleared_ns)
+        queue.wake(cluster_now, self._context.gate.cleared_ns)
         if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
         others = self._managed.executing - self._executing
         due_ns, concurrency, started = 0, self._concurrency(), list[Batch]()
         while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
-            if not self._authority.valid():
+            if not self._authority.valid() or not self._may_start():
                 break
             limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
             if not limit:
@@ -337,7 +340,7 @@ class Dispatcher:
         self._gathering.ended(batch)
         if self._suspended or not self._gathering.is_waiting:
             self._proposer.wake()
-        if isinstance(error, (StaleLeader, DuplicateGeneration)):
+        if self._authority.is_deposed_by(error):
             # This leader is deposed. The commands have not failed, and its successor will take them over.
             if isinstance(error, StaleLeader):
                 self._managed.measures.refused.append((self._authority.token, batch.attempts))
@@ -486,7 +489,11 @@ class Dispatcher:
                 and command.token == self._authority.token
                 for command, attempt in zip(batch.commands, batch.attempts, strict=True)
             )
-            if live and (self.paused or not self.rate.may_send(len(batch.commands), self._cluster_time_ns())):
+            gate = self._context.gate
+            waits = (
+                self.paused or self._context.held or (gate.withholds and any(map(gate.why_withheld, batch.commands)))
+            )
+            if live and (waits or not self.rate.may_send(len(batch.commands), self._cluster_time_ns())):
                 self._give_back(batch, "")
             elif live:
                 self._execute(batch)

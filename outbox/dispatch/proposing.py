@@ -52,15 +52,16 @@ class NodeLoop(Protocol):
 
 def propose(
     proposer: NodeLoop,
-    *entries: OutboxEntry,
+    *entries: OutboxEntry | bytes,
     applied: Callable[[], None] = lambda: None,
     failed: Callable[[], None] = lambda: None,
     deferred: bool = False,
 ) -> None:
     """Append ``entries``. Calls ``applied`` when the last one is applied, or ``failed`` if leadership ends first."""
+    data = [entry if isinstance(entry, bytes) else encode(entry) for entry in entries]
     is_last = [False] * (len(entries) - 1) + [True]
     append = proposer.propose_deferred if deferred else proposer.propose_internal
-    append(EntryKind.OUTBOX, [encode(entry) for entry in entries], CallbackSink(applied, failed), is_last)
+    append(EntryKind.OUTBOX, data, CallbackSink(applied, failed), is_last)
 
 
 @dataclass(slots=True)

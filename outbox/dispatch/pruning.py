@@ -51,8 +51,7 @@ class Pruner:
             return
         if not self._is_active() or not self._authority.valid():
             return
-        below = self._context.machine.remembers_from()
-        below = self._context.guard.prunable(below) if self._context.guard else below
+        below = self._context.gate.prunable(self._context.machine.remembers_from())
         self._due_at = self._context.machine.forgotten + ROUND
         if below > self._below:
             self._below = below

@@ -9,7 +9,7 @@ from itertools import takewhile
 from typing import Any
 
 from ...base.backoff import backoff
-from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
+from ...base.errors import DuplicateGeneration, FenceError, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
 from ..capabilities import Capabilities
 from ..health.facts import DispatchFacts
@@ -17,17 +17,18 @@ from ..resource import Fence, is_queryable
 from ..state.codec import Activation
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
-from ..status import Health
+from ..status import Cause, Health
 from .activation import ActivationState
 from .authority import Authority
 from .calls.batch import checked_fence, text_of
-from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
+from .calls.timeouts import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
 from .choosing.breaker import LATELY_NS
 from .choosing.queue import due_of
 from .context import EffectsContext
 from .dispatcher import Dispatcher
 from .explanations import in_words, oldest_due
 from .in_doubt import InDoubtResolver
+from .ledger_check import LedgerCheck
 from .limits import BacklogWatch
 from .policy import STEP_DOWNS_MAX, OnDead
 from .proposing import propose
@@ -67,7 +68,9 @@ class ResourceSession:
         self._on_success = on_success
         self._log_fields: dict[str, Any] = {"resource": name, "token": str(authority.token)}
         self.resource = managed.resource
-        self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded)
+        self.ledger_check = check = LedgerCheck(context, self.resource, authority, self._trouble)
+        self.ledger_check.require()
+        self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded, check.may_start)
         self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self._inactive_since: int | None = None
@@ -98,6 +101,8 @@ class ResourceSession:
         self._backlog_watch = BacklogWatch(name, context.machine, managed.definition.dispatch.limits)
         self._was_paused = False
         self._check_at_ns = 0
+        self._overtaken: Cause | None = None
+        """Set while the fence has the token of a later incarnation, which no leader of this cluster can pass."""
 
     def enter(self, state: ActivationState) -> None:
         self.state = state
@@ -205,15 +210,18 @@ class ResourceSession:
             if not self._was_paused:
                 self.dispatcher.breakers.probe_soon()
                 self.resolver.consider(())
+        gate, queue = self._context.gate, self.dispatcher.queue
+        queue.withholds = gate.why_withheld if gate.withholds else None
         if now_ns >= self._check_at_ns:
-            self._check_at_ns = now_ns + ASSESS_NS
+            self._check_at_ns = now_ns if queue.reconsider() else now_ns + ASSESS_NS
             self._backlog_watch.check()
         if self._managed.outgoing and self.state is ActivationState.ACTIVE:
             self.enter(ActivationState.DRAINING)
+        check_ns = self.ledger_check.pump(now_ns) if self.state is ActivationState.ACTIVE else 0
         due_ns = self.dispatcher.pump()
         if self.dispatcher.restored and not self.dispatcher.paused:
             self.dispatcher.restored.pump()
-        return due_ns
+        return min(check_ns, due_ns or check_ns) if check_ns else due_ns
 
     def facts(self, now_ns: int) -> DispatchFacts:
         context, queue, breakers = self._context, self.dispatcher.queue, self.dispatcher.breakers
@@ -229,7 +237,7 @@ class ResourceSession:
             breaker_holds=breakers.holds_back(queue),
             loop_blocked_s=context.runtime.blocked_s() if self.dispatcher.in_flight else 0,
             overdue_call=self.resource._overdue_call() if isinstance(self.resource, Capabilities) else "",
-            unread_source=context.late_source if queue.uncleared_ns else "",
+            unread_source=context.gate.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
             restored_lane=self.dispatcher.restored.held_since(now_ns - LATELY_NS) if self.dispatcher.restored else "",
             obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
@@ -284,6 +292,7 @@ class ResourceSession:
 
     def _succeeded(self) -> None:
         self.claim_failures = 0
+        self.ledger_check.succeeded()
         self._on_success()
 
     def claim(self) -> None:
@@ -295,7 +304,7 @@ class ResourceSession:
         self.claiming = True
         self.enter(ActivationState.FENCING)
         policy = self._managed.definition.activation
-        if policy.required and self.overdue is None:
+        if policy.required and self.overdue is None and not self._overtaken:
             overdue = self._context.node_loop.guarded(self._overdue)
             self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)
         token, holder, resource = self._authority.token, self._authority.holder, self.resource
@@ -309,6 +318,10 @@ class ResourceSession:
                 _LOG.info("before_activation_succeeded", **self._log_fields)
             async with bounded(ANSWER_TIMEOUT_S, f"resource {self.name!r} to the claim of {token}"):
                 await resource.open()
+                # The ledger records each refused claim, so only the fence is read until that has changed.
+                fence = checked_fence(self.name, await resource.fence()) if self._overtaken else None
+                if self._overtaken and fence and fence.token.incarnation > token.incarnation:
+                    raise FenceError(self._overtaken.message, next_step=self._overtaken.remedy)
                 return checked_fence(self.name, await resource.claim(token, holder))
 
         self._context.runtime.run(claim, self._claimed)
@@ -336,17 +349,36 @@ class ResourceSession:
                 # through a restore without a new incarnation, or another cluster uses the resource.
                 step = "fencepost explain STALE_LEADER"
                 _LOG.error("generation_regression", **self._log_fields, error=text_of(error), next_step=step)
-            if self._context.guard and isinstance(error, StaleLeader | DuplicateGeneration):
-                self._context.guard.claim_refused(self.name, partial(self._trouble, error))
+            if isinstance(error, StaleLeader | DuplicateGeneration):
+                self._context.runtime.run(self._read_fence, partial(self._refused, error))
             else:
                 self._trouble(error)
             return
-        self.last_error = ""
+        self.last_error, self._overtaken = "", None
+        self._context.gate.claim_accepted(self.name)
+        self.ledger_check.require()
         self.enter(ActivationState.RECONCILING)
         _LOG.info("fence_claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
         self._on_claimed()
         entry = Activation(self.name, self._authority.token, self._authority.holder, self.resource.guarantee.value)
         propose(self._context.node_loop, entry, applied=partial(self._on_activation_applied, self))
+
+    async def _read_fence(self) -> Fence | None:
+        async with bounded(ASK_TIMEOUT_S, f"resource {self.name!r} when asked for its fence"):
+            return checked_fence(self.name, await self.resource.fence())
+
+    def _refused(self, refusal: FenceError, fence: Fence | None, _: BaseException | None) -> None:
+        if fence is None and isinstance(refusal, StaleLeader) and refusal.fence_token:
+            fence = Fence(refusal.fence_token, "")
+        if self._authority.revoked:
+            self._trouble(refusal)
+        else:
+            self._context.gate.claim_refused(self.name, fence, partial(self._trouble, refusal), self._wait_for_fence)
+
+    def _wait_for_fence(self, cause: Cause) -> None:
+        self._overtaken = cause
+        self._cancel_timers()
+        self._trouble(FenceError(cause.message, next_step=cause.remedy))
 
     def _trouble(self, error: BaseException) -> None:
         """Handle a resource that refused this node's token or could not be reached."""
@@ -361,7 +393,7 @@ class ResourceSession:
         self.dispatcher.health.note_error(self.last_error, remedy, self._context.node_loop.cluster_time_ns())
         if isinstance(error, WrongCluster) and error.next_step:
             self.last_error += f"; {error.next_step}"
-        if isinstance(error, StaleLeader):
+        if isinstance(error, StaleLeader) and self._authority.is_deposed_by(error):
             self._context.node_loop.step_down(f"resource {self.name} has seen a higher token")
             return
         if isinstance(error, DuplicateGeneration):

@@ -10,9 +10,11 @@ from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities
 from ..resource import Answered
 from ..state.codec import (
+    ABANDON,
     CANCEL,
     DISPATCH,
     INTERVENTIONS,
+    REDO,
     REDRIVE,
     RESOLVE,
     RETRY,
@@ -29,12 +31,13 @@ from ..state.transitions import AttemptVerdict
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .calls.timeouts import ASK_TIMEOUT_S
-from .context import MOMENTARY, EffectsContext
+from .context import EffectsContext
 from .deadlines import Deadlines
 from .follow_ups import UPGRADE, FollowUps
 from .proposing import propose
 from .resource_session import ResourceSession
 from .scans import Scan, Scans
+from .sources import MOMENTARY
 from .unrecorded import UnrecordedAttempts
 
 _IN_DOUBT = CommandState.IN_DOUBT
@@ -129,16 +132,25 @@ class Tenure:
         # Propose the successes that this node could not record in an earlier term before any activation entry. The
         # activation would otherwise put their commands in doubt or repeat them.
         self._context.late.propose(self._context.node_loop)
-        self._follow_guard(first=True)
+        self._follow_gate(first=True)
 
-    def _follow_guard(self, *, first: bool = False) -> None:
-        """Claim the resources, unless the guard holds them back."""
-        held = self._context.guard.hold(self.token) if self._context.guard else None
+    def _follow_gate(self, *, first: bool = False) -> None:
+        """Claim the resources, unless the gate holds them back."""
+        held = self._context.gate.hold(self.token)
         if first or held != self._context.held:
             self._context.held = held
             self._block_or_unblock()
             for session in self._sessions.values():
                 session.claim()
+
+    def check_ledgers(self) -> None:
+        """Look for lost effects at each resource that has a ledger, before its next command starts."""
+        for session in self._sessions.values():
+            session.ledger_check.require()
+        self._context.node_loop.wake()
+
+    def is_checking_ledger(self, resource: str) -> bool:
+        return resource in self._sessions and self._sessions[resource].ledger_check.is_due
 
     def mark_unrecorded(self, commands: list[CommandRecord]) -> None:
         """Record that an earlier incarnation may have executed these commands, which were not in the backup."""
@@ -210,11 +222,11 @@ class Tenure:
         has_queue = session.filled or session.filling
         affects_queue = kind in INTERVENTIONS or session.dispatcher.queue.has_blocked_lanes
         for command in commands if affects_queue else [each for each in commands if each.state is _IN_DOUBT]:
-            if has_queue and kind == REDRIVE:
+            if has_queue and kind in (REDRIVE, REDO):
                 session.dispatcher.queue.redriven(command, offer=session.filled)
             elif kind == RETRY:
                 session.retry_now(command)
-            elif has_queue and affects_queue and (command.state in TERMINAL or kind in (RESOLVE, CANCEL)):
+            elif has_queue and affects_queue and (command.state in TERMINAL or kind in (RESOLVE, CANCEL, ABANDON)):
                 session.dispatcher.changed(command)  # Any other change leaves the command at its place in the queue.
             if command.state is _IN_DOUBT:
                 session.resolver.consider((command,))
@@ -299,13 +311,13 @@ class Tenure:
             self.entries_applied(self._last_applied)
         scanning = self._scans.advance()
         if self.recovered:
-            self._follow_guard()
+            self._follow_gate()
             if not self._follow_ups.is_current:
                 self.record_definitions()
             self._follow_ups.enqueue()
         if self.recovered and self._sessions:  # A node without resources does not propose a retention.
             self._deadlines.settle(self._context.retention)
-        now_ns, cleared_ns = self._context.node_loop.cluster_time_ns(), self._context.cleared_ns
+        now_ns, cleared_ns = self._context.node_loop.cluster_time_ns(), self._context.gate.cleared_ns
         expires = self.recovered and not self._context.held
         earliest = self._deadlines.pump(now_ns, cleared_ns, self._follow_ups.blocked) if expires else 0
         for session in self._sessions.values():

@@ -15,6 +15,7 @@ from ...base.settings import format_duration
 from ...base.units import SECOND
 from ...base.values import suggested
 from ..state.follow_ups import origin_of
+from ..state.loss_table import EFFECT_LOST
 from ..state.record import CommandRecord
 from ..status import Finding, Severity
 from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
@@ -33,6 +34,9 @@ INACTIVE_NS = 5 * SECOND
 REFILL_NS = 5 * SECOND
 """A source that holds back rows for a resource with nothing to do takes some within this time."""
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+_REDO_REMEDY = (
+    f"rows with {EFFECT_LOST} go on once their effects are redone or given up; see:  fencepost cluster losses"
+)
 _UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
 
 
@@ -40,6 +44,12 @@ def assess(facts: Facts) -> list[Finding]:
     """All findings, the most severe first. Among equals, the one that explains most comes first."""
     found = [*known_causes(facts), *_stalls(facts), *_open_decisions(facts)]
     return sorted(found, key=lambda each: list(Severity).index(each.severity))
+
+
+def without_echoes(findings: list[Finding]) -> list[Finding]:
+    """A halt makes every resource and source unavailable. That decides their health, but is listed only once."""
+    halts = {each.message for each in findings if each.cause == "disagreement" and each.severity is Severity.FAILING}
+    return [each for each in findings if each.cause == "disagreement" or each.message not in halts]
 
 
 def _stalls(facts: Facts) -> Iterator[Finding]:
@@ -66,6 +76,8 @@ def _stalled(resource: ResourceFacts, facts: Facts) -> Waiting | None:
 
 def _open_decisions(facts: Facts) -> Iterator[Finding]:
     """What waits for a person."""
+    for name, cause in facts.lost_effects.items():
+        yield Finding("resource", name, Severity.ATTENTION, "lost-effects", *cause)
     for name, resource in facts.resources.items():
         if pause := resource.pause:
             message = f"paused by {pause.by}: {pause.note}".removesuffix(": ")
@@ -78,7 +90,8 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
     for name, source in facts.sources.items():
         found = partial(Finding, "source", name, Severity.ATTENTION)
         if count := source.refused:
-            yield found("refused-rows", f"{count:,} refused row{'s' * (count > 1)}", REFUSED_REMEDY)
+            remedy = _row_remedy(source.first_refused[1] if source.first_refused else "")
+            yield found("refused-rows", f"{count:,} refused row{'s' * (count > 1)}", remedy)
         # The table may be another application's, so it must not fail the plain check of this one.
         for table in source.unread_tables:
             remedy = "give the source the search_path with which the application writes, or delete those rows"
@@ -183,7 +196,7 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
         yield found(Severity.DEGRADED if stuck else Severity.NOTICE, "held-rows", message, remedy)
     if source.first_refused:
         row_id, error = source.first_refused
-        remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else REFUSED_REMEDY
+        remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else _row_remedy(error)
         yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {error}", remedy)
     if source.missing_migration and source.keep_rows:
         yield found(
@@ -192,6 +205,10 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
     elif source.missing_migration:
         message = "a lost disk or a restored database could go unnoticed"
         yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
+
+
+def _row_remedy(error: str) -> str:
+    return _REDO_REMEDY if error.startswith(f"{EFFECT_LOST}:") else REFUSED_REMEDY
 
 
 def _makes_room(hold: Hold, facts: Facts) -> bool:

@@ -5,11 +5,12 @@ A frame of requests becomes one batch of proposals.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import itemgetter
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from ...base.errors import CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
 from ...base.metadata import METADATA_LEVEL, without_trace
@@ -22,7 +23,7 @@ from ...raft.node.loop import RaftLoop
 from ...raft.node.reads import LocalReads
 from ..requests import AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from ..state.backlog_limits import Limits
-from ..state.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
+from ..state.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata, with_receipt
 from ..state.command_state import CommandState
 from ..state.machine import OutboxMachine, SubmitResult
 from ..state.retention import is_expired
@@ -76,7 +77,11 @@ class ClientService(ClientAnswers):
         self.admits_proposal: Callable[[bytes], bool] = lambda data: True
         """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
         self.halt: Callable[[], Cause | None] = lambda: None
-        """Why this log may be given up for another one, which would lose the commands that it acknowledges now."""
+        """Why this log may be given up for another one, which would lose the writes that it acknowledges now."""
+        self.may_halt: Callable[[], bool] = lambda: False
+        """Whether that is not known yet. Clients then try again, as they do during an election."""
+        self.receipts: WeakKeyDictionary[Connection, Mapping[str, bytes]] = WeakKeyDictionary()
+        """For a relay's connection, the receipts of its commands by operation id. No client can send a receipt."""
         self.draining = False
 
     # -- RequestHandler ---------------------------------------------------------------------------
@@ -112,7 +117,7 @@ class ClientService(ClientAnswers):
         shards, archive = self._machine.by_id.parts, self._machine.archive
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
         low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
-        lane_reads = 0
+        lane_reads, receipts = 0, self.receipts.get(connection)
         for request_id, wait, body in requests:
             key = (connection, request_id, wait)
             record = None
@@ -147,7 +152,7 @@ class ClientService(ClientAnswers):
                     self.refused([key], "TOO_LARGE", "")
                 else:
                     keys.append(key)
-                    data.append(body)
+                    data.append(with_receipt(body, receipts[operation_id], entry_bytes_max) if receipts else body)
                     commands.append(command if record is None else None)
             # The archive cannot be read, so this node cannot tell whether the id is known. The node stops at the end of
             # the turn, so send the client to another node.
@@ -155,7 +160,8 @@ class ClientService(ClientAnswers):
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
                 self._failed(key, error, committed=record is not None)
-        if keys and (self.draining or level_unknown):  # The whole frame is retried, so that lanes keep their order.
+        if keys and (self.draining or level_unknown or self.may_halt()):
+            # The whole frame is retried, so that lanes keep their order.
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
             self._admit(keys, data, commands)
@@ -245,8 +251,10 @@ class ClientService(ClientAnswers):
                     data.append(body)
                 else:
                     self.refused([(connection, request_id, _UNTIL_DONE)], "NOT_LEADER", "")
-        if keys and self.draining:
+        if keys and (self.draining or self.may_halt()):
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
+        elif keys and self._loop.raft.role is _LEADER and (halt := self.halt()):
+            self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"the cluster has halted: {halt.message}")
         elif keys:
             self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
         self._turn_or_flush()

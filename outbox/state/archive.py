@@ -213,12 +213,12 @@ class Archive:
         """The oldest run of commands (see :class:`Run`) that is not forgotten. The archive must not be empty."""
         return self._front[1][self.skipped]
 
-    def oldest_key(self) -> tuple[int, int]:
-        """The key that the oldest run's first command would have in ``hidden``.
-
-        One key is enough: only expanded commands are hidden, and such a command is always alone in its run.
-        """
-        return self.first, self._front[0].indexes[self.skipped]
+    def hidden_in_oldest(self) -> dict[str, tuple[int, int]]:
+        """The keys in ``hidden`` of the oldest run's outdated copies, by operation id."""
+        (ids, indexes, _), places = self._front[0], range(self.skipped, self.skipped + self.oldest().length)
+        return {
+            ids[at]: key for at in (places if self.hidden else ()) if (key := (self.first, indexes[at])) in self.hidden
+        }
 
     def forget_oldest(self) -> tuple[list[str], Block | None]:
         """Forget the oldest run of commands. Returns their ids, and their block if no command is left in it."""

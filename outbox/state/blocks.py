@@ -18,7 +18,7 @@ import msgspec
 from ...base.errors import StorageCorrupt
 from ...raft.core.contents import REPAIR_VOLUME, Volume
 from .command_state import CommandState
-from .record import CommandRecord, HistoryRow, RecordWithMetadata, as_stored
+from .record import CommandRecord, HistoryRow, RecordOfRow, as_stored, attach_metadata
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
@@ -44,15 +44,23 @@ class Head(NamedTuple):
     runs: list[Run]
 
 
+class _Compact(NamedTuple):
+    lane: str
+    payload: bytes
+    result: bytes
+    receipt: bytes = b""
+
+
 _HEADER = Struct(">IIII")
 """The header of a block: the length and checksum of the block's head, then the length and checksum of its body."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_head = msgspec.msgpack.Decoder(Head).decode
 _decode_body = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
-_decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
+_decode_compact = msgspec.msgpack.Decoder(_Compact).decode
 _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
-_decode_full = msgspec.msgpack.Decoder(RecordWithMetadata).decode
+_decode_full = msgspec.msgpack.Decoder(RecordOfRow).decode
+_plain, _of_row = attrgetter(*_Compact._fields[:-1]), attrgetter(*_Compact._fields)
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
 """The fields that consecutive commands must have in common to form one run.
 
@@ -66,7 +74,7 @@ def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
     for (rows, submitted_ns, term, effect), group in groupby(commands, _shared):
         run = list(group)
         first = run[0]
-        records += run if first.stored_digest else [(each.lane, each.payload, each.result) for each in run]
+        records += run if first.stored_digest else [_of_row(each) if each.receipt else _plain(each) for each in run]
         shared = msgspec.Raw(_encode([] if first.stored_digest else rows))
         runs.append(Run(len(run), first.resource, effect, first.state, term, submitted_ns, first.finished_ns, shared))
     head = Head([each.operation_id for each in commands], [each.index for each in commands], runs)
@@ -90,8 +98,8 @@ def decode_record(operation_id: str, index: int, run: Run, record: msgspec.Raw) 
     rows = _decode_rows(run.rows)
     if not rows:
         return as_stored(_decode_full(record))
-    lane, payload, result = _decode_compact(record)
-    return CommandRecord(
+    lane, payload, result, receipt = _decode_compact(record)
+    command = CommandRecord(
         *(operation_id, run.resource, run.effect, lane, payload, b"", index, run.term, run.submitted_ns, run.state),
         attempt=1,
         token=rows[-1].token,
@@ -100,6 +108,7 @@ def decode_record(operation_id: str, index: int, run: Run, record: msgspec.Raw) 
         rows=rows,
         lane_position=index,
     )
+    return attach_metadata(command, {}, receipt)
 
 
 class Block:

@@ -8,6 +8,7 @@ from typing import TypeVar
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .command_state import CommandState
+from .loss_table import CommandLoss
 from .record import FINAL, TERMINAL, CommandRecord, HistoryRow
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import command_hash_sum, counters_hash, kept_row_hash, record_hash, schedule_hash, sum_of
@@ -39,6 +40,17 @@ def remember(state: OutboxState, records: deque[_R], record: _R) -> None:
         hash_sum -= record_hash(records[0])
     state.hash_sum = sum_of(hash_sum)
     records.append(record)
+
+
+def put_loss(state: OutboxState, loss: CommandLoss) -> None:
+    before = state.losses.by_number.get(loss.number)
+    state.hash_sum = sum_of(state.hash_sum + record_hash(loss) - (record_hash(before) if before else 0))
+    state.losses.put(loss)
+
+
+def drop_loss(state: OutboxState, loss: CommandLoss) -> None:
+    state.hash_sum = sum_of(state.hash_sum - record_hash(loss))
+    state.losses.remove(loss)
 
 
 def begin_change(state: OutboxState, command: CommandRecord) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
@@ -17,7 +17,9 @@ from ...base.metadata import NO_METADATA, CarriesMetadata, add_trace, check_meta
 from ...base.token import FencingToken
 from ...base.values import UNPRINTABLE, InvalidValue, check_limits
 from ...raft.core.entry import new_tuple
+from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, OnEnd, OnEndInLane, is_follow_up_id
+from .receipt import RECEIPT_BYTES
 
 FORMAT_VERSION = 1
 
@@ -37,6 +39,9 @@ UNCERTAIN = 13
 DEFINITIONS = 14
 ENQUEUE = 15
 RETRY = 16
+LOSSES = 17
+ABANDON = 18
+REDO = 19
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -45,6 +50,8 @@ INTERVENTIONS = {
     DISCARD: "discard",
     EXPIRY: "deadline",
     RETRY: "retry",
+    ABANDON: "cancel",
+    REDO: "redo",
 }
 """The entry types that change a command other than by an attempt, with their names in metrics."""
 
@@ -249,6 +256,35 @@ class Enqueue(NamedTuple):
     result_is_json: bool = False
 
 
+class Losses(NamedTuple):
+    """Records, accepts or ends losses of the source or resource ``name``. Needs feature level 6."""
+
+    lost: Lost
+    name: str
+    status: LossStatus
+    ids: list[str]
+    issued: int = 0
+    """See ``CommandLoss.issued``."""
+
+
+class Abandon(NamedTuple):
+    """Accepts that these commands have lost their rows, and cancels them without follow-ups. Needs feature level 6."""
+
+    resource: str
+    token: FencingToken
+    ids: list[str]
+    note: str
+
+
+class Redo(NamedTuple):
+    """Executes commands again whose effects are lost, at the end of their lanes. Needs feature level 6."""
+
+    resource: str
+    ids: list[str]
+    by: str
+    note: str
+
+
 class Tick(NamedTuple):
     """An empty entry, which only advances cluster time."""
 
@@ -292,6 +328,9 @@ OutboxEntry = (
     | Definitions
     | Enqueue
     | Retry
+    | Losses
+    | Abandon
+    | Redo
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -312,6 +351,9 @@ _KIND_OF: dict[type, int] = {
     Definitions: DEFINITIONS,
     Enqueue: ENQUEUE,
     Retry: RETRY,
+    Losses: LOSSES,
+    Abandon: ABANDON,
+    Redo: REDO,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -326,9 +368,18 @@ METADATA_HEAD = SUBMIT_HEAD + b"\x98"
 _METADATA_DECODER = msgspec.msgpack.Decoder(
     tuple[str, str, str, str, bytes, int, int, Annotated[dict[str, str], msgspec.Meta(min_length=1)]]
 )
+RECEIPT_HEAD = SUBMIT_HEAD + b"\x99"
+"""The first bytes of a submission that has a receipt as its ninth item. Only a leader's own relay makes one."""
+_RECEIPT_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes, int, int, dict[str, str] | None, bytes])
+_BEFORE_RECEIPT = {
+    0x98 - len(omitted): _ENCODER.encode((*omitted, bytes(RECEIPT_BYTES)))[1:-RECEIPT_BYTES]
+    for omitted in ((), (None,), (0, 0, None))
+}
+"""By the byte that starts a submission's array: the items that it has omitted, and the header of a receipt."""
 
 # Plain tuples decode in half the time of named ones, which matters when entries are applied.
 UNTIMED_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes])
+UNTIMED_ROW_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes, Literal[0], Literal[0], None, bytes])
 _PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
     **_DECODERS,
     _HEADS[DISPATCH]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int]]]),
@@ -352,6 +403,16 @@ def encode(entry: OutboxEntry) -> bytes:
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 
+def with_receipt(submission: bytes, receipt: bytes, bytes_max: int) -> bytes:
+    """Add a receipt, if there is one and it fits, to a submission that :func:`encode` has made."""
+    extended = b"".join((RECEIPT_HEAD, submission[3:], _BEFORE_RECEIPT[submission[2]], receipt))
+    return extended if receipt and len(extended) <= bytes_max else submission
+
+
+def receipt_in(submission: bytes) -> bytes:
+    return submission[-RECEIPT_BYTES:] if submission[:3] == RECEIPT_HEAD else b""
+
+
 def unknown_entry(what: str) -> UnknownEntry:
     return UnknownEntry(f"{what}, which this version does not know", next_step="install the version that wrote it")
 
@@ -368,6 +429,9 @@ def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
     try:
         if decoder is _SUBMIT_DECODER and data[:3] == METADATA_HEAD:
             return _decode_with_metadata(data)
+        if decoder is _SUBMIT_DECODER and data[:3] == RECEIPT_HEAD:
+            fields = _RECEIPT_DECODER.decode(memoryview(data)[2:])
+            return with_metadata(Command(*fields[:7]), fields[7] or NO_METADATA)
         entry: OutboxEntry = decoder.decode(memoryview(data)[2:])
     except msgspec.DecodeError as error:
         raise UnknownEntry(f"outbox entry that cannot be decoded: {error}") from error

@@ -18,11 +18,15 @@ from .uncertainty import may_have_been_applied
 _BY_OPERATOR = "resolved as done"
 
 
+def is_resolved_by_operator(command: CommandRecord) -> bool:
+    return command.rows[-1].note.startswith(_BY_OPERATOR)
+
+
 def failing_follow_up(state: OutboxState, command: CommandRecord) -> CommandRecord | None:
     """The follow-up that reports an operator's result for the command, if it has failed and may yet be delivered."""
     if state.level < AMENDMENT_LEVEL or command.state is not CommandState.SUCCEEDED:
         return None
-    for row, each in follow_ups_of(state, command) if command.rows[-1].note.startswith(_BY_OPERATOR) else ():
+    for row, each in follow_ups_of(state, command) if is_resolved_by_operator(command) else ():
         is_open = each.state not in TERMINAL or each.state is CommandState.DEAD or may_be_revived(each)
         if row.state == CommandState.SUCCEEDED and each.error and is_open:
             return each

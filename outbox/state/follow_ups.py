@@ -15,13 +15,15 @@ from collections.abc import Iterator
 from itertools import islice
 
 import msgspec
+from msgspec.structs import replace
 
 from ...base.values import InvalidValue, parse
 from ...raft.core.entry import Entry
-from .bookkeeping import HISTORY_ROWS_MAX
+from .bookkeeping import HISTORY_ROWS_MAX, drop_loss, put_loss
 from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
 from .command_state import CommandState
 from .lifecycle import SubmitResult
+from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, IN_LANE_LEVEL, OnEndInLane, by_effect, is_follow_up_id
 from .record import AT_REST, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
@@ -50,6 +52,8 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
     its ``on_end``.
     """
     for command in dict.fromkeys(changed):
+        if state.losses.by_number and _ends_unreported(state, command):
+            continue
         resumed = command.state in _WAITING and command.rows[-2].state in AT_REST
         if resumed and state.level >= 4 and (previous := _previous_follow_up(state, command)):
             # The command runs again, and its attempts may push the ending out of its history.
@@ -70,6 +74,23 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         follow_up = _report(command, follow_up_id, on_end.resource, on_end.effect, lane, entry.term)
         state.follow_ups[follow_up.id] = follow_up
         state.hash_sum = sum_of(state.hash_sum + follow_up_hash(follow_up))
+        if (loss := state.losses.by_id[Lost.ROW].get(command.operation_id)) and loss.status is LossStatus.OPEN:
+            put_loss(state, replace(loss, number=state.losses.next_number, operation_id=follow_up.id))
+
+
+def _ends_unreported(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether the command has come to rest and gets no follow-up. This also removes the loss that a redo has ended.
+
+    The success of a redone command was reported the first time. The follow-up of an abandoned command would carry a
+    request from a lost transaction, whose numbers may since have been given to somebody else.
+    """
+    if command.state not in AT_REST:
+        return False
+    if state.losses.status(Lost.EFFECT, name := command.operation_id) is LossStatus.REDOING:
+        drop_loss(state, state.losses.by_id[Lost.EFFECT][name])
+        if command.state is CommandState.SUCCEEDED:
+            return True
+    return bool(command.cancel_ns) and state.losses.status(Lost.ROW, name) is LossStatus.ABANDONED
 
 
 def _report(
@@ -135,6 +156,17 @@ def overtaken_by(state: OutboxState, command: CommandRecord) -> str:
         if newer is None or newer.state not in _UNDELIVERED or newer.maybe_applied:
             return newer_id
     return ""
+
+
+def has_newer_ending(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether this is a follow-up whose target has, or will get, a newer ending of the same command."""
+    origin = state.commands.get(origin_of(command) or "")
+    return any(
+        not 0 < each.index <= command.index
+        and each.state not in _UNDELIVERED
+        and state.losses.status(Lost.EFFECT, each.operation_id) is not LossStatus.OPEN
+        for _, each in (follow_ups_of(state, origin) if origin else ())
+    )
 
 
 def enqueue_entry(follow_up: FollowUp) -> Enqueue:

@@ -24,6 +24,9 @@ def violations(state: OutboxState) -> Iterator[str]:
     archived = list(state.archive)
     yield from _index_violations(state, archived)
     yield from _archive_violations(state, archived)
+    for loss in state.losses.by_number.values():
+        if loss.operation_id not in state.commands and loss.operation_id not in state.follow_ups:
+            yield f"the loss of {loss.operation_id!r} has outlasted its command"
     for command in [*state.by_id.values(), *archived]:
         for what in _record_violations(state, command):
             yield f"command {command.operation_id!r}: {what}"

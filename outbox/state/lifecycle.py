@@ -25,8 +25,10 @@ from ...raft.core.entry import Entry, new_tuple
 from . import earlier_levels
 from .bookkeeping import FENCED, begin_change, expand, finish_change, is_current, remember, trim_history
 from .codec import (
+    RECEIPT_HEAD,
     SUBMIT_HEAD,
     UNTIMED_DECODER,
+    UNTIMED_ROW_DECODER,
     Activation,
     Command,
     Dispatch,
@@ -34,11 +36,12 @@ from .codec import (
     Outcome,
     OutcomeRow,
     digest,
+    receipt_in,
     unknown_entry,
 )
 from .command_state import CommandState
 from .operation_id import id_bound
-from .record import CommandRecord, HistoryRow, attach_metadata
+from .record import CommandRecord, HistoryRow, RecordOfRow, attach_metadata
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import counters_hash, record_hash, row_hash, row_prefix_crc, schedule_hash, submission_hash, sum_of
@@ -66,6 +69,7 @@ _MAYBE_APPLIED = frozenset({int(AttemptVerdict.UNANSWERED), int(AttemptVerdict.N
 _FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
 _VERDICTS = frozenset(int(verdict) for verdict in AttemptVerdict)
 _NO_ROWS: list[HistoryRow] = []
+_NO_METADATA: dict[str, str] = {}
 
 
 class SubmitResult(NamedTuple):
@@ -110,7 +114,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
     )
-    record = attach_metadata(record, command.metadata)
+    record = attach_metadata(record, command.metadata, receipt_in(entry.data))
     state.hash_sum = sum_of(state.hash_sum + submission_hash(record) + schedule_hash(record))
     state.place_record(record)
     result: SubmitResult = new_tuple(SubmitResult, (record, False, False))
@@ -130,10 +134,13 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
     created: dict[str, list[CommandRecord]] = {}
     for position in range(len(results), len(entries)):
         index, term, _, time_ns, data = entries[position]
-        if data[:2] != SUBMIT_HEAD:
-            break
         try:
-            operation_id, resource, effect, lane, payload = decode(data[2:])
+            if data[:3] == RECEIPT_HEAD:
+                operation_id, resource, effect, lane, payload, _, _, _, receipt = UNTIMED_ROW_DECODER.decode(data[2:])
+            elif data[:2] == SUBMIT_HEAD:
+                (operation_id, resource, effect, lane, payload), receipt = decode(data[2:]), b""
+            else:
+                break
         except DecodeError:
             break
         ids = by_id[hash(operation_id) & mask]
@@ -147,7 +154,10 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
         # The arguments are positional up to ``lane_position``, because keywords are slower.
-        ids[operation_id] = part[index] = pending[index] = command = CommandRecord(
+        ids[operation_id] = part[index] = pending[index] = command = RecordOfRow(
+            operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
+            _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index, 0, 0, 0, False, _NO_METADATA, receipt,
+        ) if receipt else CommandRecord(
             operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
         )  # fmt: skip

@@ -10,6 +10,7 @@ from math import inf
 
 from .archive import Archive
 from .blocks import Run
+from .command_state import CommandState
 from .record import CommandRecord
 from .state import OutboxState
 
@@ -60,6 +61,31 @@ def scan(
             command = found if wanted.lane in (None, found.lane) else None
         yield sign * key, command, 1 + archive.read_cost - counted
         counted = archive.read_cost
+
+
+def latest_finished(
+    state: OutboxState, ending: CommandState, *, resource: str = "", since_ns: int = 0
+) -> Iterator[list[CommandRecord]]:
+    """Yield the commands that have finished in this way, the latest first, in at least one page, which may be empty.
+
+    A page reads one block of the archive at most. The state may change between two pages.
+    """
+
+    def is_wanted(each: CommandRecord | Run) -> bool:
+        return each.state is ending and resource in ("", each.resource) and each.finished_ns >= since_ns
+
+    archive, page = state.archive, list(filter(is_wanted, reversed(state.ended)))
+    left = sum(counts[ending] for name, counts in state.counts.items() if resource in ("", name)) - len(page)
+    for number in reversed(range(archive.first, archive.next_number)):
+        if not left or number < archive.first:
+            break
+        if ending in archive.blocks[number].states:
+            members = list(archive.members(number))
+            found = [archive.record(number, at) for *_, run, at in reversed(members) if is_wanted(run)]
+            left = 0 if members and members[0][2].finished_ns < since_ns else left - len(found)
+            yield page + found
+            page = []
+    yield page
 
 
 def records_at(state: OutboxState, indexes: list[int]) -> Iterator[CommandRecord]:

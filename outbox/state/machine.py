@@ -15,7 +15,7 @@ from google_crc32c import extend as crc_extend
 
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
-from . import codec, follow_ups, lifecycle, operator_requests, retention, uncertainty
+from . import codec, follow_ups, lifecycle, losses, operator_requests, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
@@ -44,6 +44,9 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.UNCERTAIN: uncertainty.apply_uncertain,
     codec.DEFINITIONS: follow_ups.apply_definitions,
     codec.ENQUEUE: follow_ups.apply_enqueue,
+    codec.LOSSES: losses.apply_losses,
+    codec.ABANDON: losses.apply_abandon,
+    codec.REDO: losses.apply_redo,
 }
 
 
@@ -72,7 +75,7 @@ class OutboxMachine(OutboxState):
             if len(results) == start:
                 decoded = codec.decode(entry.data, plain=True)
                 results.append(_RULES[entry.data[1]](self, entry, decoded))
-                if self.on_end and type(results[-1]) is list:
+                if (self.on_end or self.losses.by_number) and type(results[-1]) is list:
                     follow_ups.create_follow_ups(self, entry, results[-1])
             entry = entries[len(results) - 1]
             if self.compact:

@@ -100,15 +100,19 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Co
     else:
         return []
     begin_change(state, command)
+    run_again(state, entry, command, f"redriven: {redrive.note}".rstrip(": "))
+    return [command]
+
+
+def run_again(state: OutboxState, entry: Entry, command: CommandRecord, note: str) -> None:
+    """Finish the change that puts an ended command at the end of its lane."""
     command.lane_position = entry.index
     command.failures = command.lost_attempts = 0
     command.deadline_ns = command.cancel_ns = command.finished_ns = 0
     command.maybe_applied = False
     command.error = ""
     state.pending[command.resource][command.index] = command
-    note = f"redriven: {redrive.note}".rstrip(": ")
     finish_change(state, entry, command, _COMMITTED, command.attempt, command.token, note)
-    return [command]
 
 
 def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[CommandRecord]:

@@ -21,7 +21,7 @@ AT_REST = TERMINAL | {CommandState.IN_DOUBT}
 FINAL = TERMINAL - {CommandState.DEAD}
 """The states in which a command can be archived and forgotten.
 
-Such a command never changes again, except that an operator can redrive a failed command.
+Such a command never changes again, except that an operator can redrive a failed command, or redo a lost effect.
 """
 
 
@@ -83,6 +83,8 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     """Whether an attempt without an answer may have been applied. Refusals of later attempts do not clear this."""
     metadata: ClassVar[Mapping[str, str]] = NO_METADATA
     """Empty here. Only :class:`RecordWithMetadata` has a real field, so that other commands need no space for it."""
+    receipt: ClassVar[bytes] = b""
+    """Likewise a real field only in :class:`RecordOfRow`."""
 
     @property
     def digest(self) -> bytes:
@@ -115,13 +117,24 @@ class RecordWithMetadata(CommandRecord):
     metadata: dict[str, str] = {}  # type: ignore[misc]  # a class variable in the base
 
 
-def attach_metadata(command: CommandRecord, metadata: Mapping[str, str]) -> CommandRecord:
-    """A copy of a new, non-compact command with this metadata. Call this before adding the command to the state."""
+class RecordOfRow(RecordWithMetadata):
+    """The record of a command that has a receipt. It needs feature level 6, and can be compact without metadata."""
+
+    receipt: bytes = b""  # type: ignore[misc]  # a class variable in the base
+
+
+def attach_metadata(command: CommandRecord, metadata: Mapping[str, str], receipt: bytes = b"") -> CommandRecord:
+    """A copy of a command with this metadata and receipt. Call this before adding the command to the state."""
+    if receipt:
+        return RecordOfRow(*astuple(command), metadata=dict(metadata), receipt=receipt)  # type: ignore[misc]  # below
     if not metadata:
         return command
     return RecordWithMetadata(*astuple(command), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
 
 
-def as_stored(command: RecordWithMetadata) -> CommandRecord:
-    """Convert a decoded record that has no metadata back to a plain record, so that it encodes to the same bytes."""
-    return command if command.metadata else CommandRecord(*astuple(command)[:-1])
+def as_stored(command: RecordOfRow) -> CommandRecord:
+    """Convert a decoded record back to the class that it had, so that it encodes to the same bytes."""
+    if command.receipt:
+        return command
+    fields = astuple(command)
+    return RecordWithMetadata(*fields[:-1]) if command.metadata else CommandRecord(*fields[:-2])

@@ -1,4 +1,5 @@
-"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept.
+"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept, and forgetting
+stops at the first command that has an open loss.
 
 Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
 
@@ -13,6 +14,7 @@ from itertools import takewhile
 
 from ...raft.core.entry import Entry
 from .blocks import Run
+from .bookkeeping import drop_loss
 from .codec import Retention
 from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
 from .record import CommandRecord
@@ -64,7 +66,7 @@ def _purge_due_ns(state: OutboxState) -> int:
 def _forgetting_due_ns(state: OutboxState) -> int:
     """Cluster time at which the next command is to be forgotten; 0 if none is."""
     count = state.archive.count + len(state.ended)
-    if not count:
+    if not count or (state.losses.open and state.losses.oldest_open_ns <= _oldest_ns(state)):
         return 0
     window_ns, ended_max = state.retention.age_limit_ns, state.retention.ended_max
     if ended_max and count > ended_max:
@@ -74,6 +76,14 @@ def _forgetting_due_ns(state: OutboxState) -> int:
 
 def _oldest_ns(state: OutboxState) -> int:
     return state.archive.oldest().finished_ns if state.archive.count else state.ended[0].finished_ns
+
+
+def forgotten_until_ns(state: OutboxState) -> int:
+    """An upper bound on the time at which any forgotten command finished; 0 if none is forgotten."""
+    if not state.forgotten:
+        return 0
+    latest_ns = state.cluster_time_ns - min(state.retention.age_limit_ns or COUNT_AGE_NS, COUNT_AGE_NS)
+    return min(latest_ns, _oldest_ns(state)) if state.archive.count or state.ended else latest_ns
 
 
 def forget_old(state: OutboxState) -> None:
@@ -115,21 +125,30 @@ def _last_forgotten_index(state: OutboxState) -> int:
 
 def forget_run(state: OutboxState) -> tuple[int, int]:
     """Forget the oldest run of archived commands. Returns their number, and the latest timestamp in their ids."""
-    run, key = state.archive.oldest(), state.archive.oldest_key()
+    run, hidden = state.archive.oldest(), state.archive.hidden_in_oldest()
     ids, emptied = state.archive.forget_oldest()
     if emptied is not None:
         state.hash_sum = sum_of(state.hash_sum - emptied.hash)
-    # This is only the outdated copy of a redriven command, so the command itself is not forgotten.
-    if state.archive.hidden.pop(key, None) is not None:
+    # These are only outdated copies, so their commands are not forgotten.
+    for name, key in hidden.items():
+        del state.archive.hidden[key]
         state.hash_sum = sum_of(state.hash_sum - hidden_hash(*key))
-        return 0, 0
-    state.counts[run.resource][run.state] -= run.length
-    return run.length, latest_believed_ns(ids, _judged_at_ns(state, run))
+        ids.remove(name)
+    _forget_losses(state, ids)
+    state.counts[run.resource][run.state] -= len(ids)
+    return len(ids), latest_believed_ns(ids, _judged_at_ns(state, run)) if ids else 0
+
+
+def _forget_losses(state: OutboxState, ids: list[str]) -> None:
+    for table in filter(None, state.losses.by_id.values()):
+        for loss in filter(None, map(table.get, ids)):
+            drop_loss(state, loss)
 
 
 def _forget_resident(state: OutboxState) -> tuple[int, int]:
     command = state.ended.popleft()
     state.remove_records([command])
+    _forget_losses(state, [command.operation_id])
     state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))
     state.counts[command.resource][command.state] -= 1
     return 1, believed_time_ns(command.operation_id, _judged_at_ns(state, command))

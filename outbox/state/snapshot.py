@@ -16,17 +16,18 @@ from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ...raft.core.contents import Contents, Volume, VolumeName
 from .blocks import Block
 from .codec import Activation, Retention
+from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
-from .record import FINAL, CommandRecord, RecordWithMetadata, as_stored
+from .record import FINAL, CommandRecord, RecordOfRow, as_stored
 from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
-FORMAT_VERSION = 7
+FORMAT_VERSION = 8
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
-Version 6 added two fields to that chunk. Version 7 is that of feature level 5."""
-_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7}
+Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts and losses."""
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
 COMMANDS_PER_CHUNK = 256
@@ -39,6 +40,7 @@ _ARCHIVE = b"A"
 _ADDITIONS = b"X"
 _BLOCK = b"B"
 _FOLLOW_UP = b"F"
+_LOSSES = b"L"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
 
@@ -81,7 +83,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
 _ENCODER = msgspec.msgpack.Encoder()
 _HEAD_DECODER = msgspec.msgpack.Decoder(Head)
 _COMMANDS_DECODER = msgspec.msgpack.Decoder(list[CommandRecord])
-_WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[RecordWithMetadata])
+_EXTENDED_DECODER = msgspec.msgpack.Decoder(list[RecordOfRow])
 
 
 def head_of(state: OutboxState) -> Head:
@@ -140,7 +142,9 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
-    return chain(chunks, follow_ups, (_BLOCK + each.read(0, each.name.size) for each in loose))
+    blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
+    parts = (table[first : first + COMMANDS_PER_CHUNK] for first in range(0, len(table), COMMANDS_PER_CHUNK))
+    return chain(chunks, follow_ups, blocks, (_LOSSES + _ENCODER.encode(part) for part in parts))
 
 
 def encode_state(
@@ -198,6 +202,8 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
             _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
         elif kind == _FOLLOW_UP and state.level >= 3:
             _load_follow_up(state, chunk)
+        elif kind == _LOSSES:
+            _load_losses(state, chunk)
         elif kind == _COMMANDS:
             _load_records(state, chunk)
         else:
@@ -271,6 +277,14 @@ def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
     state.follow_ups[follow_up.id] = follow_up
 
 
+def _load_losses(state: OutboxState, chunk: bytes) -> None:
+    try:
+        for loss in msgspec.msgpack.decode(memoryview(chunk)[1:], type=list[CommandLoss]):
+            state.losses.put(loss)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"losses that cannot be decoded: {error}") from error
+
+
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
     head = block.head()
     state.archive.register(block, head)
@@ -285,8 +299,8 @@ def _decode_records(data: memoryview) -> list[CommandRecord]:
     try:
         return _COMMANDS_DECODER.decode(data)
     except msgspec.ValidationError:
-        # Some commands have metadata. If the chunk is damaged instead, the next decoder fails too.
-        return [as_stored(each) for each in _WITH_METADATA_DECODER.decode(data)]
+        # Some commands have metadata or receipts. If the chunk is damaged instead, the next decoder fails too.
+        return [as_stored(each) for each in _EXTENDED_DECODER.decode(data)]
 
 
 def _load_records(state: OutboxState, chunk: bytes) -> None:

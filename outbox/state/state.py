@@ -12,6 +12,7 @@ from .backlog import Backlog
 from .capture import Captures
 from .codec import Activation, Election, Retention
 from .command_state import CommandState
+from .loss_table import LossTable
 from .on_end import AnyOnEnd
 from .record import TERMINAL, CommandRecord
 from .tables import ID_PARTS, INDEX_BITS, RecordsById, RecordsByIndex, Remembered
@@ -119,6 +120,7 @@ class OutboxState:
         """(log index, incarnation) of the first entry in which each incarnation recorded ``on_end`` definitions."""
         self.follow_ups: OrderedDict[str, FollowUp] = OrderedDict()
         """The follow-ups that wait for a log index, by id, oldest first."""
+        self.losses = LossTable()
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.hash_sum = 0

@@ -22,6 +22,7 @@ import msgspec
 from ...base.token import FencingToken
 from .codec import Activation, Retention
 from .command_state import CommandState
+from .loss_table import CommandLoss
 from .record import CommandRecord, HistoryRow
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState
 
@@ -36,6 +37,7 @@ _RECORD_TAGS: dict[type, bytes] = {
     ActivationRecord: b"ActivationRecord",
     ElectionRecord: b"ElectionRecord",
     Retention: b"Retention",
+    CommandLoss: b"CommandLoss",
 }
 """Stored snapshots include these bytes in their digest, so they must stay the same when a class is renamed."""
 
@@ -58,7 +60,7 @@ _NO_TOKEN = FencingToken(0, 0)
 def submission_hash(command: CommandRecord) -> int:
     """The hash of the immutable fields. ``stored_digest`` covers resource, effect, lane and payload."""
     head = _SUBMISSION(command.index, command.term, command.submitted_ns)
-    crc = _crc_of(head + command.stored_digest + command.operation_id.encode())
+    crc = _crc_of(head + command.stored_digest + command.operation_id.encode() + command.receipt)
     if command.metadata:
         crc = _crc_extend(crc, _encode(command.metadata))
     return crc * crc
@@ -94,7 +96,7 @@ def schedule_hash(command: CommandRecord) -> int:
     return crc * crc
 
 
-def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retention) -> int:
+def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss) -> int:
     crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record))
     return crc * crc
 
@@ -111,8 +113,8 @@ def hidden_hash(block_number: int, index: int) -> int:
 
 
 def kept_row_hash(command: CommandRecord, row: HistoryRow) -> int:
-    """The :func:`row_hash` of an existing history row."""
-    result = command.result if row.state == _SUCCEEDED else b""
+    """The :func:`row_hash` of an existing history row. A success that was redone has lost its result."""
+    result = command.result if row.state == _SUCCEEDED and row is command.rows[-1] else b""
     prefix_crc = row_prefix_crc(row.index, row.time_ns, row.state, row.token or _NO_TOKEN)
     return row_hash(prefix_crc, command.index, row.attempt, row.note, result)
 
@@ -132,6 +134,7 @@ def other_hash_sum(state: OutboxState) -> int:
     total += sum([record_hash(election) for election in state.elections])
     total += sum([record_hash(activation) for activation in state.activations])
     total += sum(map(follow_up_hash, state.follow_ups.values()))
+    total += sum(map(record_hash, state.losses.by_number.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
     # The default retention adds nothing to the sum, so that sums stored before retention existed stay valid.
     return total + (record_hash(state.retention) if any(state.retention) else 0)

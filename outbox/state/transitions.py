@@ -11,6 +11,7 @@ An entry without a matching transition is a no-op for the command. The rules als
     COMMITTED, RETRY_WAIT > DEAD             its deadline passed
     DEAD > COMMITTED | FAILED | SUCCEEDED    redriven, discarded, or found to be applied
     FAILED > COMMITTED                       redriven (``revival``)
+    SUCCEEDED > COMMITTED                    redone, because its effect was lost (``losses``)
 
 A success is accepted in every non-final state: a fenced effect may finish before its dispatch entry commits, and a
 command may have been declared dead by mistake. A failure is accepted only in DISPATCHED.
@@ -91,6 +92,7 @@ class Trigger(StrEnum):
     """A query shows that a command in doubt was not applied."""
     SKIP_BACKOFF = "skip-backoff"
     REDRIVE = "redrive"
+    REDO = "redo"
     DISCARD = "discard"
 
 
@@ -130,6 +132,7 @@ TRANSITIONS: dict[Trigger, dict[CommandState, CommandState]] = {
     Trigger.ABSENT: {_IN_DOUBT: _RETRY_WAIT},
     Trigger.SKIP_BACKOFF: {_RETRY_WAIT: _RETRY_WAIT},
     Trigger.REDRIVE: {_DEAD: _COMMITTED, CommandState.FAILED: _COMMITTED},
+    Trigger.REDO: {_SUCCEEDED: _COMMITTED},
     Trigger.DISCARD: {_DEAD: CommandState.FAILED},
 }
 
@@ -147,5 +150,5 @@ TAKE_OVER_BY_GUARANTEE: dict[str, Trigger] = {
 
 STRENGTH = {"naked": 0, "keyed": 1, "fenced": 2}
 
-if any(before in FINAL for trigger in Trigger if trigger is not Trigger.REDRIVE for before in TRANSITIONS[trigger]):
-    raise AssertionError("a final state has an outgoing transition other than a redrive")
+if any(before in FINAL for trigger in {*Trigger} - {Trigger.REDRIVE, Trigger.REDO} for before in TRANSITIONS[trigger]):
+    raise AssertionError("a final state has an outgoing transition other than a redrive or a redo")

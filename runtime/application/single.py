@@ -251,12 +251,12 @@ class SingleNode:
             if len(node.status.voters) == 1:  # No other node can lead, so there is nothing to wait for.
                 node._started.server.loop.campaign()
 
-    def _check_claims(self, memories: dict[str, SourceState], running: RunningNode) -> None:
+    def _check_claims(self, states: dict[str, SourceState], running: RunningNode) -> None:
         """A lone voter begins every term itself, so a claim of a later term cannot come from its own log."""
         raft, directory = running.server.loop.raft, running.server.directory
         own = Owner(directory.cluster_id, directory.incarnation, raft.current_term)
-        for name, memory in memories.items() if len(raft.configuration.voters) == 1 else ():
-            check_claim(name, memory, own, self._data_dir, raft.log.last_time_ns)
+        for name, state in states.items() if len(raft.configuration.voters) == 1 else ():
+            check_claim(name, state, own, self._data_dir, raft.log.last_time_ns)
 
 
 def _done() -> Future[None]:

@@ -21,9 +21,9 @@ from typing import Any
 from ...base.logs import get_logger
 from ...base.metadata import METADATA_LEVEL
 from ...outbox.dispatch.proposing import propose
-from ...outbox.dispatch.tenure import Tenure
+from ...outbox.dispatch.sources import Leadership
 from ...outbox.service.submissions import ClientService
-from ...outbox.state.codec import CANCEL, NEVER_NS, Cancel, Command, OutboxEntry, encode, with_metadata
+from ...outbox.state.codec import CANCEL, NEVER_NS, Cancel, Command, OutboxEntry, encode, with_metadata, with_receipt
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine, SubmitResult
 from ...outbox.state.operator_requests import would_keep_cancel
@@ -46,7 +46,7 @@ class Cancellations:
     def __init__(
         self,
         source: str,
-        tenure: Tenure,
+        tenure: Leadership,
         loop: RaftLoop,
         machine: OutboxMachine,
         service: ClientService,
@@ -112,12 +112,14 @@ class Cancellations:
         await self._cancel_archived(names)
         return names
 
-    async def enter(self, commands: Mapping[Row, Command]) -> tuple[list[Row], set[str]]:
+    async def enter(
+        self, commands: Mapping[Row, Command], receipt: Callable[[int, float], bytes]
+    ) -> tuple[list[Row], set[str]]:
         """Enter these rows' commands in the log, cancelled. Backlog limits do not apply, since they end at once.
 
         Returns the rows that may now be deleted, and the ids that have to wait for a higher feature level.
         """
-        entries: list[OutboxEntry] = []
+        entries: list[OutboxEntry | bytes] = []
         done, waiting = [], set()
         for row, command in commands.items():
             name = row.operation_id
@@ -133,19 +135,20 @@ class Cancellations:
                 except LevelTooLow:
                     waiting.add(name)
                 else:
-                    entries += self._entries(command)
+                    entries += self._entries(command, receipt(row.id, row.created_s))
                     done.append(row)
         await self._commit(entries)
         return done, waiting
 
-    def _entries(self, command: Command) -> list[OutboxEntry]:
+    def _entries(self, command: Command, receipt: bytes) -> list[OutboxEntry | bytes]:
         # A failover may keep only the first entry. The command must not run then, ahead of the earlier rows of its
         # lane. So it is scheduled for never, and the next leader cancels it.
         metadata = command.metadata if self._machine.level >= METADATA_LEVEL else None
         command = with_metadata(Command(*command[:5], NEVER_NS), metadata or None)
-        if len(encode(command)) > self._loop.raft.options.entry_bytes_max:
+        if len(data := encode(command)) > (bytes_max := self._loop.raft.options.entry_bytes_max):
             return []
-        return [command, Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])]
+        cancel = Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])
+        return [with_receipt(data, receipt, bytes_max), cancel]
 
     async def honoured(self, names: Iterable[str]) -> set[str]:
         """The ids that need their cancellation no longer. Below feature level 4, a command in doubt needs it."""
@@ -193,7 +196,7 @@ class Cancellations:
                     cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], also_in_doubt))
         return cancels
 
-    async def _commit(self, entries: Sequence[OutboxEntry]) -> None:
+    async def _commit(self, entries: Sequence[OutboxEntry | bytes]) -> None:
         """Wait until the entries are applied. If leadership ends first, this waits until the relay is stopped."""
         if entries:
             applied = asyncio.Event()

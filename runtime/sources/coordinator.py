@@ -14,8 +14,7 @@ from ...base.errors import Busy
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...outbox.dispatch.calls.runtime import LoopRuntime
-from ...outbox.dispatch.coordinator import EffectsCoordinator
-from ...outbox.dispatch.tenure import Tenure
+from ...outbox.dispatch.sources import Dispatching, Leadership
 from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import TIME_NS_MAX
 from ...outbox.state.machine import OutboxMachine
@@ -24,8 +23,8 @@ from ...raft.core.events import RoleChange
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from .agreement.exchange import Exchange
-from .agreement.guard import DispatchGuard
-from .agreement.records import Records
+from .agreement.gate import AgreementGate
+from .agreement.store import CounterpartStore
 from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
 from .kept import KeptRows
@@ -56,16 +55,16 @@ class SourceCoordinator(LoopObserver):
         self,
         sources: Mapping[str, Source],
         cluster_id: str,
-        effects: EffectsCoordinator,
+        effects: Dispatching,
         service: ClientService,
         loop: RaftLoop,
         machine: OutboxMachine,
-        records: Records,
+        records: CounterpartStore,
     ) -> None:
         self.records = records
-        self._guard = DispatchGuard(records, loop, machine)
-        effects.set_guard(self._guard)
-        service.halt = records.halt
+        self._gate = AgreementGate(records, self._were_read_since)
+        effects.set_gate(self._gate)
+        service.halt, service.may_halt = self._gate.halt, self._gate.may_halt
         self.sources: dict[str, Source] = {}
         self._cluster_id = cluster_id
         self._effects = effects
@@ -75,8 +74,8 @@ class SourceCoordinator(LoopObserver):
         self._cancellations: dict[str, Cancellations] = {}
         """By source, for the current term. They outlast a relay that a reload restarts."""
         self._runtime: LoopRuntime | None = None
-        self._tenure: Tenure | None = None
-        self._replacements_seen = -1
+        self._tenure: Leadership | None = None
+        self._reloads_seen = -1
         self._known_effects: set[str] = set()
         self._running: dict[str, tuple[Relay, SourceHealth]] = {}
         self._relayed_before: Counter[str] = Counter()
@@ -91,12 +90,12 @@ class SourceCoordinator(LoopObserver):
                 self._cancellations.pop(name, None)
             else:
                 self.sources[name] = source
-        self._guard.redefine(list(self.sources), [name for name, each in self.sources.items() if each.keep_ns])
-        self._effects.clear_scheduled(0 if self.sources else TIME_NS_MAX, "")
+        self._gate.redefine(list(self.sources), [name for name, each in self.sources.items() if each.keep_ns])
+        self._gate.cleared_ns, self._gate.late_source = 0 if self.sources else TIME_NS_MAX, ""
 
     def role_changed(self, change: RoleChange) -> None:
-        if change.leader and not self._guard.first_term:
-            self._guard.first_term = change.term
+        if change.leader and not self._gate.first_term:
+            self._gate.first_term = change.term
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if self._tenure is self._effects.acting:
@@ -106,18 +105,18 @@ class SourceCoordinator(LoopObserver):
     def before_turn_ends(self, now: int) -> None:
         if not self.sources:
             return
-        tenure, replacements = self._effects.acting, self._effects.replacements
+        tenure, reloads = self._effects.acting, self._effects.reloads
         if tenure is not self._tenure:
             self.stopped()
             self._tenure = tenure
             self._cancellations.clear()
-            self._effects.clear_scheduled(0, "")
+            self._gate.cleared_ns, self._gate.late_source = 0, ""
         if tenure is None:
             return
-        if replacements.count != self._replacements_seen:
-            self._replacements_seen = replacements.count
-            resources = self._effects.status()
-            effects = {qualified(name, effect) for name, each in resources.items() for effect in each.effects or ()}
+        if reloads != self._reloads_seen:
+            self._reloads_seen = reloads
+            resources = self._effects.resources
+            effects = {qualified(name, effect) for name, each in resources.items() for effect in each.effects}
             # Restart the relays, which then retry the rows that were refused for an unknown effect.
             if effects != self._known_effects:
                 self._known_effects = effects
@@ -127,7 +126,7 @@ class SourceCoordinator(LoopObserver):
                 self._start(name, tenure)
         self._clear_scheduled(tenure, now)
 
-    def _clear_scheduled(self, tenure: Tenure, now: int) -> None:
+    def _clear_scheduled(self, tenure: Leadership, now: int) -> None:
         """Let the scheduled commands start that were due when every source was last read, and ask for a read if others
         are due by now.
         """
@@ -143,7 +142,22 @@ class SourceCoordinator(LoopObserver):
             is_late = waited_ns >= WAIT_S * SECOND  # Until then, a busy database is no reason for an alarm.
             if not is_late or self.sources[name].wait_for_cancellations:
                 cleared_ns, late = min(cleared_ns, read_ns), name if is_late else late
-        self._effects.clear_scheduled(cleared_ns, late)
+        if cleared_ns > self._gate.cleared_ns and tenure.has_come_due(self._gate.cleared_ns):
+            self._loop.wake()
+        self._gate.cleared_ns, self._gate.late_source = cleared_ns, late
+
+    def _were_read_since(self, time_ns: int) -> bool:
+        waiting = [
+            relay
+            for name, (relay, _) in self._running.items()
+            if max(self._cancellations[name].read_ns, relay.exchange.tried_ns) < time_ns
+        ]
+        for relay in waiting:
+            self.runtime.run(relay.wake, _ended)
+        return not waiting and len(self._running) == len(self.sources)
+
+    def uncompared(self) -> list[str]:
+        return [name for name in self.sources if name not in self._running or not self.relay(name).exchange.is_compared]
 
     def stopped(self) -> None:
         for name in list(self._running):
@@ -164,20 +178,19 @@ class SourceCoordinator(LoopObserver):
             self._runtime = LoopRuntime(loop, new_loop=new_loop)
         return self._runtime
 
-    def _start(self, name: str, tenure: Tenure) -> None:
+    def _start(self, name: str, tenure: Leadership) -> None:
         loop = asyncio.get_running_loop()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
         source, records, now_ns = self.sources[name], self.records, self._effects.now_ns
-        no_repeat, parts = partial(records.refusal, name), (tenure, self._loop, self._machine, self._service)
+        no_repeat, parts = partial(self._gate.why_no_repeat, name), (tenure, self._loop, self._machine, self._service)
         submitter = BatchSubmitter(
-            self._service, now_ns, lambda: tenure.authority.valid() and not records.halt(), no_repeat
+            self._service, now_ns, lambda: tenure.authority.valid() and not self._gate.halt(), no_repeat
         )
         if name not in self._cancellations:
             self._cancellations[name] = Cancellations(name, *parts, no_repeat)
         cancellations = self._cancellations[name]
-        kept = KeptRows(name, *parts, cancellations) if name in self._guard.unread else None
-        compared = partial(self._guard.compared, tenure.token, name)
-        exchange = Exchange(name, source.keep_ns, records, tenure, now_ns, kept, compared)
+        kept = KeptRows(name, *parts, cancellations) if name in self._gate.unread else None
+        exchange = Exchange(name, source.keep_ns, records, tenure, self._gate, kept)
         relay = Relay(name, source.connect, owner, self._known_effects, submitter, cancellations, exchange, loop)
         self._running[name] = relay, SourceHealth(name, relay.progress, now_ns(), exchange)
         self.runtime.run(relay.run, _ended)

@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from ...base.errors import CommandInvalid, NotLeader
 from ...base.logs import get_logger
 from ...outbox.dispatch.proposing import propose
-from ...outbox.dispatch.tenure import Tenure
+from ...outbox.dispatch.sources import Leadership
 from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import Cancel, Command, OutboxEntry, Resolve, Tick, encode, with_metadata
 from ...outbox.state.machine import OutboxMachine
@@ -30,7 +30,7 @@ class KeptRows:
     def __init__(
         self,
         source: str,
-        tenure: Tenure,
+        tenure: Leadership,
         loop: RaftLoop,
         machine: OutboxMachine,
         service: ClientService,

@@ -43,7 +43,6 @@ from .table import (
     CLAIM,
     FIRST_ID,
     KEPT_COLUMNS,
-    LAST_ID,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
     NOT_DELETED,
@@ -319,9 +318,6 @@ class PostgresTable:
         query = _FIRST_IDS.format(await self._connection.text_format()).format("(resource || chr(10) || lane)")
         found = await self._connection.fetch(query, _json(lanes), list(besides))
         return {row[0]: row[1] for row in await self._connection.decode(found)}
-
-    async def last_id(self) -> int:
-        return int((await self._connection.fetch(LAST_ID))[0][0])
 
     async def created(self, row_ids: Collection[int]) -> dict[int, float]:
         query = f"SELECT id::bigint, {_CREATED} FROM fencepost_outbox WHERE id = ANY($1::bigint[])"

@@ -116,8 +116,10 @@ class Relay:
                 with as_source(self._name):
                     await self._relay()
             except TableChanged:
+                self.exchange.interrupted()
                 await asyncio.sleep(RESUME_S / 10)
             except Exception as error:  # No failure of a source may stop the node or the relay.
+                self.exchange.interrupted()
                 self._failed(error)
                 await asyncio.sleep(RETRY_S)
 
@@ -168,7 +170,8 @@ class Relay:
         if lanes := {row.lane for row in fresh if row.lane and row.resource in skipped.deferred}:
             first = await self._table.first_ids(lanes, [*(row.id for row in rows), *dict(self._undeleted)])
             fresh = [row for row in fresh if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
-        batch = [(row, self._decode(row)) for row in fresh]
+        receipt = self.exchange.receipts(self._table)
+        batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in fresh]
         if offered := [row.id for row, each in batch if isinstance(each, Submission)]:
             await self.exchange.offer(self._table, [*offered, *dict(self._undeleted)])
         while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
@@ -235,7 +238,7 @@ class Relay:
                 # An invalid row gets no record, but it has to go: a repair would make it run.
                 if row not in commands and row.operation_id in cancellations.notes:
                     done.append(row)
-            entered, waiting = await self._on_node(cancellations.enter, commands)
+            entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
             finished -= waiting | await self._delete(done + entered)
         finished = await self._on_node(cancellations.honoured, finished)
         finished -= await self._delete([row for row in requests if row.operation_id in finished])
@@ -274,14 +277,14 @@ class Relay:
     async def wake(self) -> None:
         self._table.wake()
 
-    def _decode(self, row: Row) -> Submission | FencepostError:
+    def _decode(self, row: Row, receipt: bytes = b"") -> Submission | FencepostError:
         try:
             command = command_of(row)
         except CommandInvalid as error:
             return error
         if qualified(row.resource, row.effect) not in self._effects:
             return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
-        return Submission(command, encode(command))
+        return Submission(command, encode(command), receipt)
 
     def _rewind(self) -> None:
         self._stranded = False

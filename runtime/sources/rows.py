@@ -47,13 +47,17 @@ def marked(note: str) -> str:
     return CANCELLED + json.dumps(note)
 
 
+def note_of_source(source: str) -> str:
+    return f"cancelled through source {source!r}"
+
+
 def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, str]:
     """The notes for these (row id, operation id, error). An invalid id is left out, so that its row is refused."""
     notes = {}
     for _, operation_id, error in cancellations:
         with suppress(CommandInvalid):
             check_command(Command(operation_id, "-", "-", "", b""))
-            notes[operation_id] = f"cancelled through source {source!r}"
+            notes[operation_id] = note_of_source(source)
             with suppress(ValueError):
                 check_note(note := str(json.loads((error or "").removeprefix(CANCELLED))))
                 notes[operation_id] = note

@@ -298,9 +298,6 @@ class SqliteTable:
         parameters = json.dumps(list(lanes)), json.dumps(list(besides))
         return await self._transact(lambda each: dict(each.execute(_FIRST_IDS, parameters)), write=False)
 
-    async def last_id(self) -> int:
-        return await self._transact(lambda each: int(each.execute(LAST_ID).fetchone()[0]), write=False)
-
     async def created(self, row_ids: Collection[int]) -> dict[int, float]:
         query = f"SELECT id, {_CREATED} FROM fencepost_outbox WHERE id IN (SELECT value FROM json_each(?))"
         return await self._transact(lambda each: dict(each.execute(query, (json.dumps(list(row_ids)),))), write=False)

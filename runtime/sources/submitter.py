@@ -21,6 +21,7 @@ _WAIT_S, _WAITS_MAX = 0.05, 5
 class Submission(NamedTuple):
     command: Command
     data: bytes
+    receipt: bytes = b""
 
 
 Batch = Sequence[tuple[Row, Submission | FencepostError]]
@@ -39,9 +40,9 @@ class BatchSubmitter:
         service: ClientService,
         now_ns: Callable[[], int],
         leading: Callable[[], bool],
-        no_repeat: Callable[[Row], FencepostError | None] = lambda _: None,
+        no_repeat: Callable[[Row], tuple[str, str] | None] = lambda _: None,
     ) -> None:
-        """``no_repeat`` gives the error for a row that must not be deleted as a repeat."""
+        """``no_repeat`` gives the code and the text of the error for a row that must not be deleted as a repeat."""
         self._no_repeat = no_repeat
         self.window = Window(service.admission)
         self.now_ns = now_ns
@@ -61,7 +62,7 @@ class BatchSubmitter:
         admits = partial(self.window.admits, loads={}, now_ns=now_ns, more=more)
         blocked: set[tuple[str, str]] = set()
         by_id: dict[str, Command] = {}
-        accepted: list[tuple[Row, bytes]] = []
+        accepted: list[tuple[Row, Submission]] = []
         for row, submission in batch:
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
                 # Looking up an archived id reads the disk. Yield first, so that one turn of the event loop does at most
@@ -69,7 +70,7 @@ class BatchSubmitter:
                 await asyncio.sleep(0)
             # Such rows are refused even in a blocked lane, so that the operator need not find them one by one.
             if isinstance(submission, Submission) and (reused := self._no_repeat(row)):
-                outcome.refused.append((row, _stored(reused.code, reused.message)))
+                outcome.refused.append((row, _stored(*reused)))
                 blocked.add((row.resource, row.lane))
                 continue
             if blocked and row.lane and (row.resource, row.lane) in blocked:
@@ -83,7 +84,7 @@ class BatchSubmitter:
                     blocked.add((row.resource, row.lane))
                 # Compare only the first five fields: a repeat with other times or metadata is still the same command.
                 elif by_id.setdefault(row.operation_id, submission.command)[:5] == submission.command[:5]:
-                    accepted.append((row, submission.data))
+                    accepted.append((row, submission))
                 else:
                     error = OperationIdReused(f"operation id {row.operation_id!r} belongs to an earlier row")
             if error is not None:
@@ -92,7 +93,8 @@ class BatchSubmitter:
         if not self._leading():
             return None
         connection = LocalConnection(self._service, asyncio.get_running_loop())
-        sent = [(row, connection.submit(data, Wait.COMMITTED)) for row, data in accepted]
+        self._service.receipts[connection] = {row.operation_id: each.receipt for row, each in reversed(accepted)}
+        sent = [(row, connection.submit(each.data, Wait.COMMITTED)) for row, each in accepted]
         connection.flush()  # At once, while the checks above still hold.
         busy: set[tuple[str, str]] = set()
         for row, answer in [(row, await answer) for row, answer in sent]:

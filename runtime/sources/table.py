@@ -11,6 +11,7 @@ from ...base.backoff import backoff
 from ...base.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
 from ...base.metadata import BYTES_MAX
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
+from ...outbox.state.loss_table import EFFECT_LOST
 
 T = TypeVar("T")
 
@@ -39,8 +40,6 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
 """``SQLITE_ADDED`` and ``POSTGRES_ADDED`` are queries that list which of ``ADDED_COLUMNS`` the table has."""
 
-EFFECT_LOST = "EFFECT_LOST"
-"""The code in the error of a row that has come back, and whose command waits to be executed again."""
 RETRIED = f"(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%')"
 """The refusals whose cause lies in the cluster and not in the row. Each claim clears them."""
 CANCELLATION = ("", "cancel")
@@ -298,9 +297,6 @@ class Table(Protocol):
 
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         """Scan for the lowest id in these lanes that is not in ``besides``, by :func:`qualified` lane."""
-
-    async def last_id(self) -> int:
-        """The highest row id, or 0."""
 
     async def created(self, row_ids: Collection[int]) -> dict[int, float]:
         """``Row.created_s`` of those of these rows that exist. Works without :meth:`claim`."""

@@ -11,9 +11,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from fencepost.cli.commands.processes.dev_sources import is_of_kept_directory
 from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.runtime.sources.agreement.cluster_ids import is_of_kept_directory
 from fencepost.runtime.sources.table import Owner, SourceState, Stamp
 
 from ..ledger import sqlite_ledger

@@ -29,6 +29,7 @@ LABELS = {
     Trigger.GIVE_UP: "resolve as failed",
     Trigger.ABSENT: "query finds nothing",
     Trigger.REDRIVE: "redrive",
+    Trigger.REDO: "redo a lost effect",
     Trigger.DISCARD: "discard",
 }
 """The manual's word for each trigger that can change a state."""

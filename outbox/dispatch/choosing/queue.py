@@ -56,8 +56,8 @@ class DispatchQueue:
     """Commands in dispatch order.
 
     A batch takes consecutive commands from a lane, or with ``one_per_lane`` only the first. The lane is then busy until
-    :meth:`release_lane`. A lane is blocked while its head is in doubt, has an unknown effect or is past its deadline,
-    and, with ``dead_blocks``, while it has a dead letter.
+    :meth:`release_lane`. A lane is blocked while its head is in doubt, is withheld, has an unknown effect or is past
+    its deadline, and, with ``dead_blocks``, while it has a dead letter.
     """
 
     def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False, one_per_lane: bool = False) -> None:
@@ -99,10 +99,26 @@ class DispatchQueue:
         """The first command of each lane that is held up by a retry, whether the retry is waiting or running."""
         self._dead: dict[str, dict[int, CommandRecord]] = {}
         """Dead letters by lane and index. Empty unless dead letters block their lanes."""
+        self.withholds: Callable[[CommandRecord], object] | None = None
+        """Says whether a command must not start because the log or a database has gone back in time."""
+        self.withheld: OrderedDict[CommandRecord, None] = OrderedDict()
+        """The commands for which it has said so. :meth:`reconsider` queues them again."""
+
+    def reconsider(self) -> bool:
+        """Examine some of the withheld commands. Returns whether any is withheld no longer."""
+        before = len(self.withheld)
+        for _ in range(min(before, EXAMINED_MAX)):
+            command, _ = self.withheld.popitem(last=False)
+            if self.startable(command):
+                self.changed(command)
+        return len(self.withheld) < before
 
     def startable(self, command: CommandRecord) -> bool:
         state = command.state
         if not (state is _COMMITTED or state is _RETRY_WAIT) or command.effect not in self._known_effects:
+            return False
+        if self.withholds and self.withholds(command):
+            self.withheld[command] = None
             return False
         return not command.deadline_ns or command.deadline_ns > self._now_ns
 
@@ -261,6 +277,8 @@ class DispatchQueue:
             # A cancellation may have put this command in doubt while it waited for its retry.
             head = self._retrying[name]
             reason = head.state.value if head.state is CommandState.IN_DOUBT else "retrying"
+        elif lane[0] in self.withheld:
+            head, reason = lane[0], "held"
         elif lane[0].effect not in self._known_effects:
             head, reason = lane[0], "unknown-effect"
         else:

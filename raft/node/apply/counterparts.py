@@ -6,9 +6,10 @@ The field names are part of the format.
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 STAMPS_LEVEL = 5
 """The feature level from which the log holds these records."""
@@ -18,24 +19,57 @@ class Loss(StrEnum):
     LOG = "log"
     """The log is another one than the counterpart has served, or an older copy."""
     RESTORE = "restore"
-    """The log was restored or recovered, and lacks rows that were taken since."""
+    """The log lacks rows because it was restored or recovered, or because the table was handed over to it."""
     DATABASE = "database"
     """The source's database has gone back in time."""
 
 
+class Other(StrEnum):
+    """Who has used the counterpart since this log did."""
+
+    COPY = "copy"
+    LOG = "log"
+    UNKNOWN = "unknown"
+    """A copy of this log or another log, of which only the token is known."""
+    CLUSTER = "cluster"
+    """The cluster that has handed the table over."""
+
+
 class Disagreement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     loss: Loss
-    message: str
-    remedy: str
+    message: str = ""
+    remedy: str = ""
+    """At feature level 5, these two sentences stand in for the fields after ``lasting``."""
     evidence: str
     """Equal for two comparisons that have found the same thing."""
     incarnation: int
     index: int
     """The log's last index when this was found."""
     halts: bool = False
-    """Whether the cluster takes no command and dispatches nothing."""
+    """Whether the cluster takes no write and dispatches nothing."""
     lasting: bool = False
     """Whether the evidence may have been overwritten, so that a comparison which finds nothing does not end this."""
+    other: Other | None = None
+    other_incarnation: int = 0
+    missing: int = 0
+    """How many rows and cancellations the side that has gone back knows nothing of."""
+    unfinished: int = 0
+    """How many unfinished commands the other log had."""
+    repeatable: int = 0
+    """How many unfinished commands of this log the other log may have executed or cancelled."""
+    emptied: bool = False
+    """Whether the database has no stamp at all."""
+
+    @property
+    def seen_incarnation(self) -> int:
+        """The other log's incarnation. A record of feature level 5 names the next one in its remedy."""
+        named = re.search(r"--incarnation (\d+)", self.remedy) if self.remedy else None
+        return int(named[1]) - 1 if named else self.other_incarnation
+
+    def in_words(self, message: str, remedy: str) -> Disagreement:
+        """The form of feature level 5."""
+        kept = {name: getattr(self, name) for name in ("loss", "evidence", "incarnation", "index", "halts", "lasting")}
+        return Disagreement(message=message, remedy=remedy, **kept)
 
 
 class Forgetting(Struct, frozen=True, array_like=True):
@@ -48,13 +82,13 @@ class Forgetting(Struct, frozen=True, array_like=True):
     """The commands below ``next`` were forgotten by this time."""
 
 
-class Suspects(Struct, frozen=True, array_like=True):
-    """The rows that were in an older database's table when that was accepted. Some may not have been read yet."""
+class ReusableIds(Struct, frozen=True, array_like=True):
+    """The ids that an older database may give out again, of the commands that have no receipt to tell their rows by."""
 
     index: int
-    """They are refused if they have the id of a command up to this log index."""
+    """A row is refused if it has the id of such a command up to this log index."""
     last_row: int | None = None
-    """None until the relay has looked it up."""
+    """Only version 0.5.0 uses this."""
 
 
 class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -68,12 +102,16 @@ class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
     taken: int = 0
     """How many rows the source has deleted with stamps up to ``issued``."""
     forgetting: Forgetting | None = None
-    suspects: Suspects | None = None
+    reusable_ids: ReusableIds | None = field(default=None, name="suspects")
     disagreements: tuple[Disagreement, ...] = ()
     accepted: tuple[str, ...] = ()
     """The evidence of the disagreements that an operator accepted last."""
     retired: bool = False
     """Whether the source was renamed, or an operator has accepted its removal. Its record stays, in case it returns."""
+    receipts_from: int = 0
+    """Every command that was taken after a stamp with at least this serial has a receipt. 0 below feature level 6."""
+    lead_ns: int = 0
+    """The most by which a serial has been ahead of the cluster time at which it was issued. From feature level 6."""
 
 
 class SetCounterpart(Struct, frozen=True, tag="counterpart", omit_defaults=True):

@@ -1,1 +1,6 @@
-"""Lets the log and a source notice when the other has forgotten something (docs/backup.md)."""
+"""Keeps the log in agreement with its counterparts, which are the sources and the fences (docs/backup.md).
+
+Like the Raft core, one pure function decides: ``step.step`` takes the log's state and an event, and returns actions.
+``events`` defines all three, and ``comparison`` and ``stamps`` hold the longer rules. The other modules gather facts
+and carry out actions, and only ``messages`` makes sentences.
+"""

@@ -1,4 +1,4 @@
-"""One relay's exchange of stamps between its table and the log. ``comparison`` explains the protocol."""
+"""Carries out the actions of ``step`` for one relay: the comparison of its table with the log, and then the stamps."""
 
 from __future__ import annotations
 
@@ -6,54 +6,75 @@ import asyncio
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
-
-from ....base.errors import ConfigurationError, NotLeader
-from ....outbox.dispatch.tenure import Tenure
-from ....raft.node.apply.counterparts import Counterpart, Loss
+from ....base.errors import ConfigurationError, NotLeader, WrongCluster
+from ....outbox.dispatch.sources import Leadership
+from ....outbox.state.codec import TIME_NS_MAX
+from ....outbox.state.receipt import RECEIPTS_LEVEL, receipt_encoder, table_number
+from ....outbox.state.retention import forgotten_until_ns
+from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart
 from ..kept import KeptRows
 from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, run_on
-from .comparison import Log, compare, follows_restore, is_overtaken
-from .records import LEVEL_POLL_S, Records, source_key
+from .events import (
+    Action,
+    CheckRows,
+    Claim,
+    ReadKeptRows,
+    Refuse,
+    RenewStamp,
+    SourceRead,
+    StampStored,
+    StampWanted,
+    UseStamp,
+    Why,
+    source_key,
+)
+from .gate import AgreementGate
+from .row_check import RowCheck
+from .step import step
+from .store import LEVEL_POLL_S, CounterpartStore
 
 T = TypeVar("T")
 
 REFRESH_S = 1.0
 """How long the source's count of unfinished commands may be out of date, if no row is deleted meanwhile."""
 PRUNE_S = 10.0
+LEDGER_WAIT_S = 3.0
+"""How long the rows that have come back wait for the news that their effects are lost."""
 
 
 class Exchange:
-    """The public methods run on the relay's thread, unless they say otherwise, and the private ones on the node's."""
+    """Runs on the relay's thread, except for the last group of methods."""
 
     def __init__(
         self,
         name: str,
         keep_ns: int,
-        records: Records,
-        tenure: Tenure,
-        now_ns: Callable[[], int],
+        records: CounterpartStore,
+        tenure: Leadership,
+        gate: AgreementGate,
         kept: KeptRows | None,
-        compared: Callable[[bool], None],
     ) -> None:
-        """``kept`` is given if the cluster waits for this source's kept rows.
-
-        ``compared`` is called on the node's loop after each attempt to begin, with whether it succeeded.
-        """
+        """``kept`` is given if the cluster waits for this source's kept rows."""
         self._name, self._key = name, source_key(name)
         self.keep_ns = keep_ns
         self._records = records
         self._tenure = tenure
-        self._now_ns = now_ns
+        self._gate = gate
+        self._now_ns = records.effects.now_ns
         self._kept = kept
         self._node_loop = asyncio.get_running_loop()
-        self._compared = compared
+        self.is_compared = False
+        """Whether the table was compared with the log, and has not failed or changed since."""
+        self.tried_ns = 0
+        """When the latest comparison began that has succeeded or failed."""
+        self._serial = 0
+        """The highest serial that the table may have."""
         self.missing_migration = ""
         """What an operator has to do before stamps are stored, and rows kept."""
         self.hurry = False
         """Whether the node is about to stop, so that an outdated stamp is to be replaced at once."""
         self._stamps = self._keeps = False
-        self._compared_at = (False, 0)
+        self._compared_at = (0, 0)
         self._stored: tuple[int, ...] = ()
         self._issued: tuple[int, ...] = ()
         """The log's activity when the stored stamp was issued, and when the latest one was."""
@@ -61,33 +82,48 @@ class Exchange:
 
     async def begin(self, table: Table, owner: Owner, effects: Collection[str]) -> None:
         """Compare the two sides, and claim the table. Raises a ``FencepostError`` if no row may be taken."""
+        started_ns, resources = self._now_ns(), set[str]()
         try:
-            memory = await table.state()
-            log = await self._on_node(self._log, memory)
-            if restored := follows_restore(memory, log):
-                await table.claim(owner, effects, memory)  # The old cluster must take no more rows from here on.
-                memory = memory._replace(owner=owner)
-                if self._kept and memory.can_keep:
-                    log = log._replace(recovered=await self._kept.read(table, log.record.issued, memory.offered))
-            if (suspects := log.record.suspects) and suspects.last_row is None:
-                suspects = replace(suspects, last_row=await table.last_id())
-                log = log._replace(record=replace(log.record, suspects=suspects))
-            agrees = await self._on_node(self._compare, memory, log)
-            await table.claim(owner, effects, memory)
-            if restored:  # A stamp of this incarnation keeps later comparisons from counting the kept rows as lost.
-                # Below feature level 5 the log can issue none. One without a history says that it lacks nothing.
-                blank = Stamp(incarnation=owner.incarnation) if agrees else None
-                stamp = await self.issue(table, 0) or blank
-                await self.settle(table, [], [], stamp)
-                if stamp and table.stamp and table.stamp.incarnation != stamp.incarnation:
-                    raise TableChanged  # The application held SQLite's write lock.
+            source = await table.state()
+            actions = await self._on_node(self._compare, source, None)
+            while actions:
+                match actions.pop(0):
+                    case Claim():
+                        await table.claim(owner, effects, source)
+                        source = source._replace(owner=owner)
+                    case ReadKeptRows(since):
+                        can_read = self._kept if source.can_keep else None
+                        recovered = await can_read.read(table, since, source.offered) if can_read else 0
+                        actions += await self._on_node(self._compare, source, recovered)
+                    case CheckRows(went_back=went_back) as wanted:
+                        check = RowCheck(self._name, wanted, self._records, self._tenure)
+                        await check.run(table, self._hold_dispatch)
+                        resources = check.resources if went_back else set()
+                    case RenewStamp(fallback):
+                        await self.settle(table, [], [], stamp := await self.issue(table, 0) or fallback)
+                        if stamp and table.stamp and table.stamp.incarnation != stamp.incarnation:
+                            raise TableChanged  # The application held SQLite's write lock.
         except (TableChanged, NotLeader):  # Neither says that the source is unavailable.
             raise
         except Exception:
-            self._node_loop.call_soon_threadsafe(self._compared, False)
+            self._node_loop.call_soon_threadsafe(self._compared, started_ns, False)
             raise
-        self._kept = None
-        self._node_loop.call_soon_threadsafe(self._compared, True)
+        self._kept, self.is_compared = None, True
+        self._node_loop.call_soon_threadsafe(self._compared, started_ns, True)
+        if resources:
+            await self._on_node(self._await_ledgers, resources)
+
+    def interrupted(self) -> None:
+        """Call when the table has failed or changed. Its database may hold ledgers, and return without their end."""
+        if self.is_compared:
+            self.is_compared = False
+            self._node_loop.call_soon_threadsafe(self._tenure.check_ledgers)
+
+    def receipts(self, table: Table) -> Callable[[int, float], bytes]:
+        """A function that makes the receipt for the id and the time of a row that was read since the last stamp."""
+        if table.stamp is None or self._compared_at[0] < RECEIPTS_LEVEL:
+            return lambda row_id, created_s: b""
+        return receipt_encoder(table_number(table.stamp.history or self._name), self._serial)
 
     async def offer(self, table: Table, row_ids: Collection[int]) -> None:
         """Call before rows are submitted. They can then be executed, but are kept only once they are deleted."""
@@ -126,8 +162,8 @@ class Exchange:
             self._prune_at = now if more else now + PRUNE_S
 
     def _check_current(self) -> None:
-        """On either thread: a higher feature level and an operator's acceptance both call for a new comparison."""
-        if self._compared_at != (self._records.replicated, self._records.acceptances):
+        """On either thread: a higher feature level and an operator's repair both call for a new comparison."""
+        if self._compared_at != (self._records.levels.level, self._records.repairs):
             raise TableChanged
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
@@ -136,82 +172,63 @@ class Exchange:
     # -- on the node's loop -----------------------------------------------------------------------
 
     async def is_outdated(self) -> bool:
-        """Whether commands have come or advanced since the stored stamp was issued. Runs on the node's loop."""
-        # Evidence is overwritten only to take rows. Until then, the return of the right data ends a disagreement.
+        """Whether commands have come or advanced since the stored stamp was issued."""
+        # A stamp that proves a disagreement is replaced only in order to take rows. As long as that stamp stays, the
+        # return of the right data ends the disagreement.
         undecided = any(not each.lasting for each in self._records.latest(self._key).disagreements)
         return self._stamps and not undecided and self._records.activity() != self._stored
 
     async def is_complete(self) -> bool:
-        """Whether a stop would leave both sides up to date. Runs on the node's loop."""
+        """Whether a stop would leave both sides up to date."""
         if await self.is_outdated():
             return False
         await asyncio.sleep(0)  # The relay's thread may have just asked for a confirmation.
         applied = self._records.applied.get(self._key, Counterpart())
         return applied.confirmed >= self._records.latest(self._key).confirmed
 
-    async def _log(self, memory: SourceState) -> Log:
-        records, stamp = self._records, memory.stamp or Stamp()
+    async def _compare(self, source: SourceState, recovered: int | None) -> list[Action]:
+        records, machine, stamp = self._records, self._records.machine, source.stamp or Stamp()
         while (stamp.history or self.keep_ns) and records.level_is_rising():  # noqa: ASYNC110 - rare and brief
             await asyncio.sleep(LEVEL_POLL_S)
-        self._compared_at = records.replicated, records.acceptances
-        record = records.latest(self._key)
-        if stamp.history and record.history not in ("", stamp.history):
-            # The name now leads to another table, perhaps by mistake. The earlier one must be known when it returns.
-            key, earlier = f"table {record.history}", replace(record, disagreements=(), retired=True)
-            if not records.is_stored(key, earlier):
-                records.write(self._tenure, key, earlier)
-        # The table may have had another name, or have two.
-        for key in list(records.applied) if stamp.history else ():
-            other = records.latest(key)
-            if key != self._key and other.history == stamp.history:
-                if record.history != stamp.history:
-                    record = replace(other, confirmed=0, disagreements=(), accepted=())
-                record = replace(record, issued=max(record.issued, other.issued))
-                if key in map(source_key, records.vanished()):
-                    records.write(self._tenure, key, replace(other, retired=True))
-        # A serial is a time. Without a stamp, only the record shows that this log has served the table before.
-        served = self._key in records.applied if not stamp.history else record.history == stamp.history
-        return records.log(self._tenure, record, has_served=served or records.has_work_from_before(stamp.serial))
+        self._compared_at = records.levels.level, records.repairs
+        self._plan(source)
+        firsts = (next(iter(each.values())).submitted_ns for each in machine.pending.values() if each)
+        facts = records.inherited(), min(firsts, default=TIME_NS_MAX), forgotten_until_ns(machine), recovered
+        actions = await records.decide(self._tenure, SourceRead(self._name, source, *facts))
+        self._serial = max(records.latest(self._key).issued, stamp.serial)
+        for action in actions:
+            if isinstance(action, Refuse):
+                message, remedy = records.messages().refusal(action)
+                raise (WrongCluster if action.why is Why.OTHER_CLUSTER else ConfigurationError)(
+                    message, next_step=remedy
+                )
+            if isinstance(action, CheckRows) and action.went_back:
+                self._hold_dispatch()
+        return actions
 
-    async def _compare(self, memory: SourceState, log: Log) -> bool:
-        """Record what the comparison finds, and return whether that is nothing. Raises if no row may be taken."""
-        records, latest = self._records, self._records.latest(self._key)
-        self._check_current()
-        self._plan(memory)
-        found = compare(self._name, memory, log)
-        current = {each.loss: each for each in latest.disagreements if each.lasting}
-        if found and found.evidence in latest.accepted:
-            found = None
-        elif found:
-            earlier = [
-                each for each in latest.disagreements if (each.loss, each.evidence) == (found.loss, found.evidence)
-            ]
-            new = replace(found, lasting=found.lasting or found.loss in current)
-            current[found.loss] = earlier[0] if earlier else new
-        record: Counterpart = replace(
-            log.record, disagreements=tuple(current.values()), accepted=latest.accepted, retired=False
-        )
-        if not found and memory.stamp and record.confirmed < memory.stamp.serial <= record.issued:
-            record = replace(record, confirmed=memory.stamp.serial)  # The last leader may not have got to that.
-        overtaken = is_overtaken(memory, log.owner)
-        yields = overtaken and found is not None and found.loss is Loss.LOG
-        # Before it replaces a higher token, this node commits an entry, which proves that it has no successor.
-        if not records.is_stored(self._key, record) or (overtaken and not yields):
-            await records.commit(self._tenure, self._key, record)
-        if found and yields:
-            raise ConfigurationError(found.message, next_step=found.remedy)
-        if halt := records.halt():
-            raise ConfigurationError(halt.message, next_step=halt.remedy)
-        return found is None
+    def _hold_dispatch(self) -> None:
+        if not self._tenure.authority.revoked:
+            self._gate.checking.add(self._name)
+            self._tenure.check_ledgers()
 
-    def _plan(self, memory: SourceState) -> None:
-        self._stamps = memory.stamp is not None and self._records.replicated
-        self._keeps = self._stamps and memory.can_keep and bool(self.keep_ns)
+    def _compared(self, started_ns: int, succeeded: bool) -> None:
+        self.tried_ns = started_ns
+        self._gate.compared(self._tenure.token, self._name, succeeded)
+
+    async def _await_ledgers(self, resources: Collection[str]) -> None:
+        for _ in range(round(LEDGER_WAIT_S / LEVEL_POLL_S)):
+            if not any(map(self._tenure.is_checking_ledger, resources)):
+                return
+            await asyncio.sleep(LEVEL_POLL_S)
+
+    def _plan(self, source: SourceState) -> None:
+        self._stamps = source.stamp is not None and self._records.levels.level >= STAMPS_LEVEL
+        self._keeps = self._stamps and source.can_keep and bool(self.keep_ns)
         self._stored, self._refresh_at, self.missing_migration = (), 0, ""
-        if memory.stamp is None:
+        if source.stamp is None:
             self.missing_migration = (
                 "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=2), "
-                "start with create_tables=True, or run  "
+                "start with create_tables=True, or for nodes with a configuration file run  "
                 f"fencepost source init {self._name} --config FILE"
             )
         elif not self._stamps:
@@ -220,25 +237,13 @@ class Exchange:
             self.missing_migration = "create fencepost_kept, and GRANT SELECT, INSERT, DELETE on it to the nodes' role"
 
     async def _issue(self, stored: Stamp, rows: int, deferred: bool) -> Stamp:
-        record, token = self._records.latest(self._key), self._tenure.token
-        self._issued = self._records.activity()
-        # A serial is the cluster time if it can be. Two logs then never issue the same one, and it dates kept rows.
-        serial = max(record.issued + 1, stored.serial + 1, self._now_ns())
-        history = stored.history or record.history or f"{self._tenure.authority.holder}/{self._name}"
-        stamp = Stamp(history, token.incarnation, serial, self._issued[0], stored.taken + rows)
-        record = Counterpart(
-            history=history,
-            incarnation=token.incarnation,
-            issued=serial,
-            confirmed=min(record.confirmed, stored.serial),
-            taken=stamp.taken,
-            suspects=record.suspects,
-            forgetting=self._records.forgetting(record, self.keep_ns) if self.keep_ns else None,
-            disagreements=tuple(replace(each, lasting=True) for each in record.disagreements),
-        )
-        await self._records.commit(self._tenure, self._key, record, deferred=deferred)
-        return stamp
+        self._issued, holder = self._records.activity(), self._tenure.authority.holder
+        remembers_from = self._records.machine.remembers_from() if self.keep_ns else 0
+        wanted = StampWanted(self._name, stored, rows, self._issued[0], holder, self.keep_ns, remembers_from)
+        *_, use = await self._records.decide(self._tenure, wanted, deferred=deferred)
+        assert isinstance(use, UseStamp)
+        self._serial = use.stamp.serial
+        return use.stamp
 
     def _confirm(self, stored: Stamp) -> None:
-        record = replace(self._records.latest(self._key), confirmed=stored.serial, taken=stored.taken)
-        self._records.write(self._tenure, self._key, record, deferred=True)
+        self._records.write(self._tenure, step(self._records.state(), StampStored(self._name, stored)), deferred=True)

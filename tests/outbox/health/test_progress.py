@@ -9,6 +9,7 @@ from fencepost.jepsen.sim import node as sim_node
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.dispatch.progress_watch import UNDEFINED_NAMES_MAX
 from fencepost.outbox.dispatch.scans import SLICE
+from fencepost.outbox.dispatch.sources import SourceGate
 from fencepost.outbox.handlers import Retryable
 from fencepost.outbox.health import findings
 from fencepost.outbox.health.progress import CRASH_LOOP_TERMS
@@ -129,7 +130,9 @@ def turned_away(shop):
 
 
 def unread_source(shop):
-    shop.leader().effects.clear_scheduled(0, "app")
+    gate = SourceGate()
+    gate.cleared_ns, gate.late_source = 0, "app"
+    shop.leader().effects.set_gate(gate)
     shop.schedule("bad", 0.1)
 
 

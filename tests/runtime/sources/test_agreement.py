@@ -15,9 +15,10 @@ from fencepost.outbox.state import retention
 from fencepost.raft.core.events import Role
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.runtime.sources import coordinator
-from fencepost.runtime.sources.agreement import exchange, guard
-from fencepost.runtime.sources.agreement.comparison import Log, compare
+from fencepost.runtime.sources.agreement import exchange, gate
+from fencepost.runtime.sources.agreement.events import LogState, SourceRead
 from fencepost.runtime.sources.agreement.exchange import Exchange
+from fencepost.runtime.sources.agreement.step import refusal
 from fencepost.runtime.sources.kept import KeptRows
 from fencepost.runtime.sources.sqlite import SqliteTable
 from fencepost.runtime.sources.table import STAMP_TYPES, Owner, SourceState, Stamp
@@ -116,7 +117,7 @@ async def test_empty_log_halts_until_the_right_one_is_back_or_the_loss_is_accept
             found = await finding(shop)
             assert halts(found)
             assert "another log, which had 3 unfinished commands" in found.message
-            assert found.remedy.startswith("start the nodes on their latest data directories")
+            assert found.remedy.startswith("start the node on its latest data directory")
     assert (shop.errors(), shop.charged) == ([None], [])
     swap(shop, "empty", "right")
     async with shop.node():
@@ -179,7 +180,7 @@ async def test_older_copy_dispatches_nothing_even_if_the_source_then_fails(shop)
     async with shop.node():
         found = await finding(shop)
         assert "lacks 1 of its rows or cancellations, and could repeat 1 commands" in found.message
-        assert "recover --unsafe --incarnation 2 on only one of them" in found.remedy
+        assert f"recover --unsafe --data-dir {shop.folder / 'n1'} --incarnation 2" in found.remedy
         await shop.client.resume("cards")
     shop.execute("ALTER TABLE fencepost_source RENAME TO hidden")
     async with shop.node():
@@ -227,12 +228,12 @@ async def test_first_leader_waits_for_the_comparison_but_not_for_a_silent_source
         await asyncio.Event().wait()
 
     monkeypatch.setattr(SqliteTable, "state", silence)
-    monkeypatch.setattr(guard, "FIRST_ANSWER_S", 1000)
+    monkeypatch.setattr(gate, "FIRST_ANSWER_S", 1000)
     async with shop.node():
         for name in "abcde":
             await shop.client.submit(Command(name, "cards", "charge", "", b"1"), wait=Wait.COMMITTED)
         assert (await shop.client.status()).resources["cards"].activation == "recovering"
-        monkeypatch.setattr(guard, "FIRST_ANSWER_S", 0)
+        monkeypatch.setattr(gate, "FIRST_ANSWER_S", 0)
         await reaches(shop, "e", "succeeded")
 
 
@@ -386,8 +387,8 @@ async def test_restore_reads_the_kept_rows_of_a_table_that_was_released_meanwhil
 @pytest.mark.parametrize(("incarnation", "halted"), [(1, True), (1_800_000_000, False)])
 def test_cluster_that_an_operator_has_named_dev_is_compared_like_any_other(incarnation, halted):
     source = SourceState(Owner("dev", 1, 1), Stamp("first", 1, serial=9, unfinished=3))
-    found = compare("shop", source, Log(Owner("dev", incarnation, 1)))
-    assert bool(found and found.halts) == halted
+    found = refusal(LogState(Owner("dev", incarnation, 1)), SourceRead("shop", source))
+    assert bool(found and found.disagreement.halts) == halted
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
@@ -439,7 +440,7 @@ async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatc
 
 async def test_restore_waits_for_kept_rows_and_counts_those_that_were_pruned(shop, monkeypatch):
     monkeypatch.setattr(exchange, "PRUNE_S", 0)
-    monkeypatch.setattr(guard, "FIRST_ANSWER_S", 0)
+    monkeypatch.setattr(gate, "FIRST_ANSWER_S", 0)
     async with shop.node('keep_rows = "1ms"\n'):
         await shop.status(state="active")
         await back_up(shop)

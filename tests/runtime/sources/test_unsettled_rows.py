@@ -30,6 +30,9 @@ class Log:
 
 
 class NoStamps:
+    def receipts(self, table):
+        return lambda row_id, created_s: b""
+
     async def offer(self, table, row_ids):
         pass
 

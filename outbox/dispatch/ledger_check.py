@@ -1,0 +1,194 @@
+"""Finds the effects that a resource has lost, by looking the log's recent successes up in its ledger.
+
+A database that goes back in time loses its latest transactions. So a check goes from the newest success backwards, and
+ends at a page that the ledger has whole. It runs after each claim and whenever a source has lost its connection. No
+command starts meanwhile, because new records would hide the gap.
+
+Handlers that connect for each call can pass through a failover without any error. While commands succeed, the newest
+page is therefore looked up once a second, together with a success from the previous sample. If any is missing, a check
+runs that goes back at least to the previous sample.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from ...base.units import SECOND
+from ..capabilities import Success, capabilities
+from ..resource import Found, Resource
+from ..state.codec import TIME_NS_MAX, Losses
+from ..state.command_state import CommandState
+from ..state.corrections import is_resolved_by_operator
+from ..state.listing import latest_finished
+from ..state.loss_table import LossStatus, Lost
+from ..state.losses import NAMED_AT_ONCE
+from ..state.record import CommandRecord
+from .authority import Authority
+from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
+from .context import EffectsContext
+from .proposing import propose
+
+PAGE = 256
+SAMPLE_NS = SECOND
+SOURCE_POLL_NS = 2_000_000
+
+_T = TypeVar("_T")
+_Steps = Generator[Callable[[Callable[..., None]], object], Any, _T]
+"""Yields functions that start some work. Each is given a callback, which continues the generator with the result."""
+
+
+class LedgerCheck:
+    """Checks one resource during one term."""
+
+    def __init__(
+        self,
+        context: EffectsContext,
+        resource: Resource,
+        authority: Authority,
+        on_trouble: Callable[[BaseException], None],
+    ) -> None:
+        self._context = context
+        self._resource = resource
+        self._authority = authority
+        self._on_trouble = on_trouble
+        self._steps: _Steps[None] | None = None
+        self._required = False
+        """Whether a check has yet to come to its end."""
+        self._holding = False
+        self._answered_ns = 0
+        """When the ledger last answered a check, as long as the sources have not been read since."""
+        self._error: BaseException | None = None
+        self._next_ns = 0
+        self._sample: list[CommandRecord] = []
+        """The newest successes that the ledger had when it was last asked."""
+        self._samples_due = 0
+
+    @property
+    def _is_possible(self) -> bool:
+        return self._context.gate.checks_ledgers and capabilities(self._resource)._has_ledger
+
+    @property
+    def is_due(self) -> bool:
+        return self._required and self._is_possible
+
+    def require(self) -> None:
+        """Begin a new check. The answers to an earlier one may be from before the database went back."""
+        self._required = self._holding = True
+        self._steps, self._error, self._next_ns = None, None, 0
+
+    def succeeded(self) -> None:
+        self._samples_due = 2  # The next sample may be taken before this success is applied.
+
+    def may_start(self) -> bool:
+        """Asked when a command is ready. Until then, a ledger that cannot be reached is no outage."""
+        if not (self._holding or self._answered_ns) or not self._is_possible:
+            return True
+        if error := self._error:
+            self._error = None
+            self._on_trouble(error)
+        return False
+
+    def pump(self, now_ns: int) -> int:
+        """Call while the resource is active. Returns the cluster time at which to call again, or 0."""
+        wanted = self._required or self._samples_due
+        if wanted and now_ns >= self._next_ns and self._steps is None and self._is_possible:
+            self._next_ns = now_ns + SAMPLE_NS
+            self._steps = self._check() if self._required else self._take_sample()
+            self._continue(self._steps)
+        # A source in the same database may have lost the row of a command that is about to start here.
+        if self._answered_ns and not self._context.gate.were_read_since(self._answered_ns):
+            return now_ns + SOURCE_POLL_NS + (now_ns - self._answered_ns) // 4
+        self._answered_ns = 0
+        return 0
+
+    def _continue(self, steps: _Steps[None], result: Any = None, error: BaseException | None = None) -> None:
+        if steps is not self._steps or self._authority.revoked:
+            return
+        self._context.node_loop.wake()
+        self._error = error
+        if error is None:
+            with suppress(StopIteration):
+                steps.send(result)(partial(self._continue, steps))
+                return
+        else:
+            self._required = self._holding = True
+        self._steps = None
+
+    def _take_sample(self) -> _Steps[None]:
+        self._samples_due -= 1
+        newest: list[CommandRecord] = []
+        for newest in self._successes():
+            if newest:
+                break
+            yield self._next_turn
+        if Found.NOT_APPLIED in (yield from self._look_up([*newest, *self._sample])):
+            self.require()
+        elif newest:
+            self._sample = newest[:1]
+
+    def _check(self) -> _Steps[None]:
+        back_to_ns = min((each.finished_ns for each in self._sample), default=TIME_NS_MAX)
+        yield from self._end_returned()
+        sample, whole, is_first, has_lost = list[CommandRecord](), 0, True, False
+        for page in self._successes():
+            answers = yield from self._look_up(page, probe=is_first)
+            lost = [each for each, found in zip(page, answers, strict=True) if found is Found.NOT_APPLIED]
+            sample = sample or [each for each in page if each not in lost][:1]
+            whole, has_lost = 0 if lost else whole + len(page), has_lost or bool(lost)
+            if is_first:
+                self._answered_ns, is_first = self._context.node_loop.cluster_time_ns(), False
+            # The successes of a quiet resource may lie deep in the archive. Its commands do not wait for that search.
+            self._holding = has_lost
+            yield from self._record(LossStatus.OPEN, lost)
+            if whole >= PAGE and page and page[-1].finished_ns < back_to_ns:
+                break
+        self._sample, self._required, self._holding = sample, False, False
+
+    def _end_returned(self) -> _Steps[None]:
+        """End the losses whose effects are back, because the right database is."""
+        machine, wanted = self._context.machine, (Lost.EFFECT, self._resource.name, LossStatus.OPEN)
+        for losses, _ in machine.losses.pages(PAGE) if machine.losses.open else ():
+            page = [
+                machine.commands[each.operation_id] for each in losses if (each.lost, each.name, each.status) == wanted
+            ]
+            answers = yield from self._look_up(page)
+            back = [each for each, found in zip(page, answers, strict=True) if found is Found.APPLIED]
+            yield from self._record(LossStatus.FOUND, back)
+
+    def _successes(self) -> Iterator[list[CommandRecord]]:
+        """The successes that the ledger must have, newest first, in at least one page, which may be empty."""
+        machine, name = self._context.machine, self._resource.name
+        for commands in latest_finished(machine, CommandState.SUCCEEDED, resource=name):
+            # An earlier incarnation may have pruned its records after the backup, and a weaker guarantee left none.
+            since, incarnation = machine.strengthened.get(name, 0), self._authority.token.incarnation
+            recorded = [
+                each for each in commands if each.rows[-1].index > since and (each.token or (0,))[0] == incarnation
+            ]
+            known = machine.losses.by_id[Lost.EFFECT]
+            yield [each for each in recorded if each.operation_id not in known and not is_resolved_by_operator(each)]
+            if len(commands) >= PAGE // 2 and not recorded:
+                return
+
+    def _look_up(self, commands: list[CommandRecord], *, probe: bool = False) -> _Steps[list[Found]]:
+        incarnation = self._authority.token.incarnation
+        successes = [Success(each.operation_id, each.lane, incarnation, each.lane_position) for each in commands]
+
+        async def ask() -> list[Found]:
+            async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
+                return await capabilities(self._resource)._look_up_successes(successes)
+
+        return (yield partial(self._context.runtime.run, ask) if commands or probe else self._next_turn) or []
+
+    def _record(self, status: LossStatus, commands: list[CommandRecord]) -> _Steps[None]:
+        for first in range(0, len(commands), NAMED_AT_ONCE):
+            ids = [each.operation_id for each in commands[first : first + NAMED_AT_ONCE]]
+            yield partial(self._commit, Losses(Lost.EFFECT, self._resource.name, status, ids))
+
+    def _commit(self, entry: Losses, then: Callable[[], None]) -> None:
+        propose(self._context.node_loop, entry, applied=then, failed=self.require)
+
+    def _next_turn(self, then: Callable[[], None]) -> None:
+        self._context.loop.call_soon(self._context.node_loop.guarded(then))

@@ -1,0 +1,93 @@
+"""The one interface between the dispatcher and the sources. An import contract enforces it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from ...base.token import FencingToken
+from ..resource import Fence, Resource
+from ..state.codec import TIME_NS_MAX
+from ..state.record import CommandRecord
+from ..status import Cause
+from .authority import Authority
+
+MOMENTARY = Cause("", "")
+"""A hold that ends by itself when a comparison does, and is not reported."""
+
+
+class SourceGate:
+    """What the dispatcher asks before it acts. The defaults are for a node that compares its log with nothing."""
+
+    cleared_ns = TIME_NS_MAX
+    """A command with a later not-before time waits, because a source may hold an unread cancellation of it."""
+    late_source = ""
+    """A source that has kept such commands waiting for longer than they wait by default."""
+    checks_ledgers = False
+    """Whether a success that is missing in a ledger proves that its effect is lost."""
+    withholds = False
+    """Whether :meth:`why_withheld` may give a reason for any command. :meth:`hold` updates both flags."""
+
+    def hold(self, token: FencingToken) -> Cause | None:
+        """Why the leader with this token must not use any resource, or end commands at their deadlines."""
+        return None
+
+    def why_withheld(self, command: CommandRecord) -> str:
+        """Why this command must not start; empty if it may."""
+        return ""
+
+    def were_read_since(self, time_ns: int) -> bool:
+        """Whether each source has answered or failed since this cluster time, or is silent. Asks the others to."""
+        return True
+
+    def prunable(self, below: int) -> int:
+        """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""
+        return below
+
+    def claim_accepted(self, name: str) -> None:
+        """A resource has accepted this leader's claim."""
+
+    def claim_refused(
+        self, name: str, fence: Fence | None, step_down: Callable[[], None], wait: Callable[[Cause], None]
+    ) -> None:
+        """A resource has refused this leader's claim. Calls one of the two functions, unless the cluster halts."""
+        step_down()
+
+
+class Leadership(Protocol):
+    """What the sources may ask of one term of leadership. ``Tenure`` documents the methods."""
+
+    token: FencingToken
+    authority: Authority
+
+    def check_may_end(self, resource: str) -> None: ...
+
+    def hold(self, command: CommandRecord) -> None: ...
+
+    def mark_unrecorded(self, commands: list[CommandRecord]) -> None: ...
+
+    def has_come_due(self, since_ns: int) -> bool: ...
+
+    def check_ledgers(self) -> None: ...
+
+    def is_checking_ledger(self, resource: str) -> bool: ...
+
+
+class Dispatching(Protocol):
+    """What the sources may ask of the dispatcher at any time. ``EffectsCoordinator`` documents the methods."""
+
+    @property
+    def token(self) -> FencingToken | None: ...
+
+    @property
+    def acting(self) -> Leadership | None: ...
+
+    @property
+    def resources(self) -> dict[str, Resource]: ...
+
+    @property
+    def reloads(self) -> int: ...
+
+    def now_ns(self) -> int: ...
+
+    def set_gate(self, gate: SourceGate) -> None: ...

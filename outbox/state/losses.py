@@ -1,0 +1,81 @@
+"""Applies the entries that record what a database has lost, and what an operator has decided about it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ...raft.core.entry import Entry
+from .bookkeeping import begin_change, drop_loss, is_current, put_loss
+from .codec import Abandon, Cancel, Losses, Redo
+from .command_state import CommandState
+from .follow_ups import find_command, follow_ups_of
+from .loss_table import CommandLoss, LossStatus, Lost
+from .operator_requests import apply_cancel, run_again
+from .record import CommandRecord
+from .revival import revive
+from .state import OutboxState
+from .state_digest import follow_up_hash, kept_row_hash, sum_of
+
+NAMED_AT_ONCE = 64
+"""The most commands that a leader names in one of these entries. Applying may read the archive for each."""
+
+
+def apply_losses(state: OutboxState, entry: Entry, change: Losses) -> None:
+    known = state.losses.by_id[change.lost]
+    for command in _concerned(state, change):
+        loss = known.get(name := command.operation_id)
+        if loss is None:
+            possible = change.lost is not Lost.EFFECT or command.state is CommandState.SUCCEEDED
+            if change.status is LossStatus.OPEN and possible:
+                number, since_ns = state.losses.next_number, command.finished_ns or entry.time_ns
+                put_loss(
+                    state, CommandLoss(number, change.lost, name, change.name, change.status, since_ns, change.issued)
+                )
+        elif change.status is LossStatus.FOUND and loss.status is not LossStatus.REDOING:
+            drop_loss(state, loss)
+        elif loss.status is LossStatus.OPEN:
+            put_loss(state, replace(loss, status=change.status))
+
+
+def _concerned(state: OutboxState, change: Losses) -> Iterator[CommandRecord]:
+    """A follow-up carries its command's request, so the loss and the return of that command's row concern it too."""
+    commands = [command for name in reversed(change.ids) if (command := find_command(state, name))]
+    while commands:
+        yield (command := commands.pop())
+        if change.lost is Lost.ROW and change.status is not LossStatus.ACCEPTED:
+            commands += [follow_up for _, follow_up in follow_ups_of(state, command)]
+
+
+def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[CommandRecord]:
+    changed = []
+    for name in abandon.ids if is_current(state, entry, abandon.resource, abandon.token) else ():
+        loss = state.losses.by_id[Lost.ROW].get(name)
+        if loss is None or loss.status is not LossStatus.OPEN:
+            continue
+        if waiting := state.follow_ups.pop(name, None):
+            state.hash_sum = sum_of(state.hash_sum - follow_up_hash(waiting))
+            drop_loss(state, loss)
+        else:
+            put_loss(state, replace(loss, status=LossStatus.ABANDONED))
+            note = f"its row was lost: {abandon.note}".rstrip(": ")
+            changed += apply_cancel(state, entry, Cancel(name, abandon.token, False, note, True))
+    return changed
+
+
+def apply_redo(state: OutboxState, entry: Entry, redo: Redo) -> list[CommandRecord]:
+    changed = []
+    for name in redo.ids:
+        loss = state.losses.by_id[Lost.EFFECT].get(name)
+        if loss is None or loss.status is LossStatus.REDOING:
+            continue
+        put_loss(state, replace(loss, status=LossStatus.REDOING))
+        revive(state, command := state.commands[name])
+        begin_change(state, command)
+        state.hash_sum -= kept_row_hash(command, command.rows[-1])  # The hash of a success covers its result.
+        command.result = b""
+        state.hash_sum += kept_row_hash(command, command.rows[-1])
+        run_again(state, entry, command, f"its lost effect is redone: {redo.note}".rstrip(": "))
+        changed.append(command)
+    return changed

@@ -1,0 +1,44 @@
+"""A receipt says which row of a source a command was taken from, and when. It is stored with the command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import isclose
+from struct import Struct
+from typing import NamedTuple
+
+import google_crc32c
+
+RECEIPTS_LEVEL = 6
+"""The feature level from which commands have receipts, and the state lists losses."""
+
+_LAYOUT = Struct(">Iqqd")
+RECEIPT_BYTES = _LAYOUT.size
+
+
+class Receipt(NamedTuple):
+    table: int
+    """The :func:`table_number` of the row's table."""
+    serial: int
+    """The serial of the latest stamp when the row was read. The row is deleted with a higher one."""
+    row_id: int
+    created_s: float
+
+    @classmethod
+    def decode(cls, data: bytes) -> Receipt:
+        return cls._make(_LAYOUT.unpack(data))
+
+    def is_for(self, created_s: float | None) -> bool:
+        """Whether the row that now has this row id is the one that was taken. Servers differ in rounding."""
+        return created_s is not None and isclose(created_s, self.created_s, rel_tol=0, abs_tol=1e-6)
+
+
+def table_number(name: str) -> int:
+    """Stands for the history in a table's stamp, or for the source's name before the first stamp."""
+    return int(google_crc32c.value(name.encode()))
+
+
+def receipt_encoder(table: int, serial: int) -> Callable[[int, float], bytes]:
+    """A function that encodes the receipt for a row's id and time of creation."""
+    return partial(_LAYOUT.pack, table, serial)

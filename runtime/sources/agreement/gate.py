@@ -1,0 +1,177 @@
+"""Answers the questions of the dispatcher, the client service and the relays by asking ``step``, on the node's loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from ....base.errors import OperationIdReused
+from ....base.token import FencingToken
+from ....base.units import SECOND
+from ....outbox.dispatch.sources import SourceGate
+from ....outbox.resource import Fence
+from ....outbox.state.loss_table import EFFECT_LOST
+from ....outbox.state.receipt import RECEIPTS_LEVEL
+from ....outbox.state.record import CommandRecord
+from ....outbox.status import Cause
+from ..table import Row
+from .cluster_ids import DISPOSABLE
+from .events import (
+    ClaimAccepted,
+    ClaimRefused,
+    CommandDue,
+    DispatchWanted,
+    Event,
+    KnownRowRead,
+    Refuse,
+    StepDown,
+    Why,
+    source_key,
+)
+from .step import is_behind, is_overtaken, refusal, step
+from .store import LEVEL_POLL_S, CounterpartStore
+
+FIRST_ANSWER_S = 2
+"""How long a leader waits for a source that neither answers nor fails, after a start of all nodes or a claim."""
+
+
+class AgreementGate(SourceGate):
+    """A failover does not wait for the comparison, since the log of a running cluster cannot go back in time."""
+
+    def __init__(self, records: CounterpartStore, were_read_since: Callable[[int], bool]) -> None:
+        self._records = records
+        self._loop = records.loop
+        self._machine = records.machine
+        self._were_read_since = were_read_since
+        self._compares = not records.directory.cluster_id.startswith(DISPOSABLE)
+        self._token: FencingToken | None = None
+        self.first_term = 0
+        """The term of the first leader that this process has known. The cluster runs once any leader since has acted.
+        """
+        self._since = 0
+        self._keeping: Collection[str] = ()
+        self._unanswered: set[str] = set()
+        self.unread: set[str] = set()
+        self.checking: set[str] = set()
+        """:class:`DispatchWanted` explains these three sets."""
+
+    def redefine(self, names: Collection[str], keeping: Collection[str]) -> None:
+        self._records.redefine(names)
+        self._keeping = keeping
+        self._unanswered.intersection_update(names)
+        self.checking.intersection_update(names)
+        self.unread.intersection_update(keeping)
+
+    def compared(self, token: FencingToken, name: str, succeeded: bool) -> None:
+        if token == self._token:
+            self._unanswered.discard(name)
+            self.checking.discard(name)
+            if succeeded:
+                self.unread.discard(name)
+            self._loop.wake()
+
+    def _disagrees(self) -> bool:
+        """Most questions come in every turn of the loop, or for every row. This spares them the step."""
+        for record in self._records.applied.values():  # noqa: SIM110 - a generator would take three times as long
+            if record.disagreements:
+                return True
+        return False
+
+    def _ask(self, event: Event) -> Cause | None:
+        refused = refusal(log := self._records.state(committed=True), event)
+        return self._records.messages(log).refusal(refused) if refused else None
+
+    def _last_active(self) -> FencingToken:
+        return max((each.token for each in self._machine.tokens.values()), default=FencingToken(1, 0))
+
+    def _has_just_started(self, token: FencingToken) -> bool:
+        return self._last_active() < FencingToken(token.incarnation, self.first_term or token.term)
+
+    # -- for clients and relays -------------------------------------------------------------------
+
+    def halt(self) -> Cause | None:
+        """Why the cluster takes no write and dispatches nothing."""
+        return self._ask(DispatchWanted()) if self._disagrees() else None
+
+    def may_halt(self) -> bool:
+        """Whether this leader has yet to make the comparison that could halt it."""
+        if not self._records.defined or (token := self._records.effects.token) is None:
+            return False
+        return bool(self._unanswered) if token == self._token else self._has_just_started(token)
+
+    def why_no_repeat(self, source: str, row: Row) -> tuple[str, str] | None:
+        """The code and the text of the error for a row that must not be deleted, although the log knows its id."""
+        if (command := self._machine.commands.get(row.operation_id)) is None:
+            return None
+        if (refused := refusal(log := self._records.state(committed=True), KnownRowRead(source, command))) is None:
+            return None
+        code = EFFECT_LOST if refused.why is Why.EFFECT_LOST else OperationIdReused.code
+        return code, "; ".join(self._records.messages(log).refusal(refused))
+
+    # -- SourceGate -------------------------------------------------------------------------------
+
+    def hold(self, token: FencingToken) -> Cause | None:
+        if token != self._token:
+            self._token, self._since, self.checking = token, self._loop.now(), set()
+            self._unanswered = set(self._records.defined if self._has_just_started(token) else ())
+            self.unread = set(self._keeping if self._last_active().incarnation < token.incarnation else ())
+        disagrees = self._disagrees()
+        self.withholds = disagrees or bool(self._machine.losses.open)
+        self.checks_ledgers = self._compares and self._machine.level >= RECEIPTS_LEVEL
+        if not (disagrees or self._unanswered or self.unread or self.checking):
+            return None
+        log = self._records.state(committed=True)
+        # A newer copy of this log may have pruned the records of the successes that this log remembers.
+        self.checks_ledgers &= not any(
+            is_behind(log, each) and not is_overtaken(log, key, each) for key, each in log.disagreements()
+        )
+        if not (patient := self._loop.now() < self._since + FIRST_ANSWER_S * SECOND):
+            self._unanswered.clear()
+        return self._ask(DispatchWanted(self._unanswered, self.unread, self.checking, patient))
+
+    def why_withheld(self, command: CommandRecord) -> str:
+        return "; ".join(self._ask(CommandDue(command)) or ()) if self.withholds else ""
+
+    def were_read_since(self, time_ns: int) -> bool:
+        return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._were_read_since(time_ns)
+
+    def prunable(self, below: int) -> int:
+        for name in self._keeping:
+            record = self._records.applied.get(source_key(name))
+            below = min(below, record.forgetting.prunable if record and record.forgetting else 0)
+        return below
+
+    def claim_accepted(self, name: str) -> None:
+        if tenure := self._records.effects.acting:
+            self._records.write(tenure, step(self._records.state(), ClaimAccepted(name)))
+
+    def claim_refused(
+        self, name: str, fence: Fence | None, step_down: Callable[[], None], wait: Callable[[Cause], None]
+    ) -> None:
+        records, tenure = self._records, self._records.effects.acting
+
+        def decide() -> None:
+            if tenure is None or tenure.authority.revoked:
+                step_down()
+            elif records.level_is_rising():
+                self._loop.event_loop.call_later(LEVEL_POLL_S, self._loop.guarded(decide))
+            else:
+                actions = step(
+                    records.state(), self._refusal_of(name, fence if fence and fence.token >= tenure.token else None)
+                )
+                records.write(tenure, actions, lambda applied: act(actions[-1] if applied else StepDown()))
+
+        def act(action: object) -> None:
+            if isinstance(action, StepDown):
+                step_down()
+            elif isinstance(action, Refuse):
+                wait(records.messages().refusal(action))
+
+        decide()
+
+    def _refusal_of(self, name: str, fence: Fence | None) -> ClaimRefused:
+        directory, last = self._records.directory, self._machine.tokens.get(name)
+        instances = {directory.instance_id, *self._loop.applier.cluster.instances(directory.incarnation).values()}
+        by_member = fence is not None and not instances.isdisjoint(fence.holder.split("/"))
+        return ClaimRefused(
+            name, fence.token if fence else None, last.token if last else None, by_member, self._records.inherited()
+        )

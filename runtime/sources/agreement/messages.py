@@ -1,0 +1,212 @@
+"""Turns the facts that ``step`` yields into sentences. The tests follow each remedy here to a cluster that works."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from ....api.losses import DisagreementStatus
+from ....base.values import suggested
+from ....outbox.dispatch.sources import MOMENTARY
+from ....outbox.state.loss_table import Lost
+from ....outbox.status import Cause
+from ....raft.node.apply.counterparts import Disagreement, Loss, Other
+from ..table import Stamp
+from .cluster_ids import DEV_CLUSTER
+from .events import LogState, Refuse, Why
+from .step import is_behind, is_overtaken, needs_new_incarnation
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
+@dataclass(frozen=True)
+class Messages:
+    log: LogState
+    data_dir: Path
+    node: str = ""
+    """This node's id, if the cluster has other voters."""
+
+    def disagreements(self) -> Iterator[DisagreementStatus]:
+        """The recorded disagreements, and one for each other source that has lost rows or cancellations."""
+        losing = {name for lost, name, _ in self.log.losses.open if lost is not Lost.EFFECT}
+        for key, found in self.log.disagreements():
+            subject, _, name = key.partition(" ")
+            if found.loss is Loss.DATABASE:
+                losing.discard(name)
+            yield DisagreementStatus(subject, name, *self.disagreement(key, found), found.halts)
+        for name in sorted(losing):
+            yield DisagreementStatus("source", name, *self._older_database(name, None), False)
+
+    def lost_effects(self) -> dict[str, Cause]:
+        counts = self.log.losses.open
+        return {
+            name: Cause(
+                f"the database of resource {name!r} has gone back in time, and has lost the effects of "
+                f"{_counted(counts[lost, name, False] + counts[lost, name, True], 'command')} that had succeeded",
+                f"list them:  {suggested('cluster losses', name)}; execute them again:  "
+                f"{suggested('cluster redo', name)}; give up any that are left:  {suggested('cluster accept', name)}",
+            )
+            for lost, name, _ in sorted(counts)
+            if lost is Lost.EFFECT
+        }
+
+    def refusal(self, refuse: Refuse) -> Cause:
+        name, operation = refuse.key.partition(" ")[2], f"operation id {refuse.operation_id!r}"
+        match refuse.why:
+            case Why.DISAGREEMENT:
+                assert refuse.disagreement is not None
+                return self.disagreement(refuse.key, refuse.disagreement)
+            case Why.OTHER_CLUSTER:
+                return _other_cluster(name, refuse)
+            case Why.KEPT_DIRECTORY:
+                return Cause(
+                    f"source {name!r} belongs to a node with a data directory, and dev would lose its rows",
+                    "stop that node and pass its directory as --data-dir, or use another database; to abandon its "
+                    "commands, execute DELETE FROM fencepost_source",
+                )
+            case Why.COMPARING:
+                return MOMENTARY
+            case Why.KEPT_ROWS_UNREAD:
+                return Cause(
+                    f"the restored cluster has yet to read the rows that source {name!r} has kept",
+                    "make the source available, or remove its keep_rows to go on without them; see:  fencepost status",
+                )
+            case Why.ROW_LOST:
+                return Cause(f"source {name!r} has lost the transaction that it comes from", _choice(name))
+            case Why.ID_OF_LOST_ROW:
+                return Cause(
+                    f"{operation} belongs to a command whose row the database has lost",
+                    "give this row a new id, or delete it if that command does its work",
+                )
+            case Why.ID_MAY_BE_REUSED:
+                return Cause(
+                    f"{operation} was used before the database was restored",
+                    "give this row a new id, or delete it if that command does its work and its effect is not lost",
+                )
+            case Why.EFFECT_LOST:
+                return Cause(
+                    f"{operation} has succeeded, but resource {name!r} has lost its effect",
+                    f"leave this row, and run:  {suggested('cluster redo', name)}",
+                )
+
+    def refused_start(self, refuse: Refuse) -> Cause:
+        if (found := refuse.disagreement) is None:
+            return self.refusal(refuse)
+        other, stamp = "a newer copy of this data directory", refuse.source.stamp or Stamp()
+        if found.seen_incarnation > self.log.owner.incarnation:
+            other = "another data directory, such as a restored copy, or by fencepost dev without one"
+        counted = f", which had {stamp.unfinished} unfinished commands" if stamp.history else ""
+        return Cause(
+            f"source {refuse.key.partition(' ')[2]!r} was used since with {other}{counted}",
+            f"use that directory if you have it; to go on with this one:  {self._recover(found)}",
+        )
+
+    def disagreement(self, key: str, found: Disagreement) -> Cause:
+        """At feature level 5, a record holds its message instead of the facts. The remedy is always made anew."""
+        subject, _, name = key.partition(" ")
+        if found.loss is Loss.DATABASE:
+            return self._older_database(name, found)
+        accept = suggested("cluster accept", name)
+        if is_behind(self.log, found):
+            remedy = self._way_out(key, found, accept)
+        else:
+            remedy = (
+                f"enqueue what is missing again under its original ids, recurring work included, and run:  {accept}"
+            )
+        return Cause(found.message or _older_log(f"{subject} {name!r}", found), remedy)
+
+    def _way_out(self, key: str, found: Disagreement, accept: str) -> str:
+        if is_overtaken(self.log, key, found) and not needs_new_incarnation(self.log, key, found):
+            return f"the resource is no longer defined, so run:  {accept}"
+        way = f"stop the node, and start it again after:  {self._recover(found)}"
+        first = "start the node on its latest data directory; if that is gone"
+        if self.node:
+            way = f"stop the nodes, and run only on {self.node}:  {self._recover(found)}; then add the others, empty"
+            first = "start the nodes on their latest data directories; if those are gone"
+        if found.seen_incarnation > self.log.owner.incarnation:
+            first = "if the restored copy has replaced this cluster, stop this cluster; otherwise stop the copy"
+        elif found.other is Other.LOG:
+            first += f", restore a backup with --incarnation {self._next_incarnation(found)}; without a backup"
+        if needs_new_incarnation(self.log, key, found):
+            return f"{first}, {way}; cluster accept would not be enough, and is refused"
+        return f"{first}, {way}; or give up what is missing, and risk repeats:  {accept}"
+
+    def _next_incarnation(self, found: Disagreement) -> int:
+        seen = (each.seen_incarnation for _, each in self.log.disagreements())
+        return max(self.log.owner.incarnation, found.seen_incarnation, *seen) + 1
+
+    def _recover(self, found: Disagreement) -> str:
+        directory = shlex.quote(str(self.data_dir))
+        return (
+            f"fencepost cluster recover --unsafe --data-dir {directory} --incarnation {self._next_incarnation(found)}"
+        )
+
+    def _older_database(self, name: str, found: Disagreement | None) -> Cause:
+        counts = self.log.losses.open
+        rows, follow_ups = counts[Lost.ROW, name, False], counts[Lost.ROW, name, True]
+        cancellations = counts[Lost.CANCELLATION, name, False] + counts[Lost.CANCELLATION, name, True]
+        lost = [f"the rows of {_counted(rows, 'command')}"] * bool(rows or follow_ups)
+        lost += [_counted(cancellations, "cancellation")] * bool(cancellations)
+        message = f"the database of source {name!r} has gone back in time, and has lost {' and '.join(lost)}"
+        if found:
+            message = found.message or (
+                f"the database of source {name!r} was restored or replaced: it has forgotten {found.missing} rows "
+                "that the cluster took, and may give out their ids again"
+            )
+            message += f"; the cluster can name {' and '.join(lost)}" if lost else ""
+        steps = ["put the latest database back if you have it"]
+        if found and found.emptied:
+            directories = "all data directories" if self.node else f"the data directory {self.data_dir}"
+            steps.append(
+                f"if you have reset the database on purpose, stop, and delete it again together with {directories}"
+            )
+        steps.append("otherwise move its sequences past the lost values")
+        if lost:
+            steps += [f"list what is lost:  {suggested('cluster losses', name)}", _choice(name)]
+        else:
+            steps.append(f"then run:  {suggested('cluster accept', name)}")
+        return Cause(message, "; ".join(steps))
+
+
+def _choice(name: str) -> str:
+    cancel, run = suggested("cluster accept", name, "--cancel"), suggested("cluster accept", name)
+    return f"cancel the unfinished commands:  {cancel}; or run them:  {run}"
+
+
+def _older_log(subject: str, found: Disagreement) -> str:
+    restored = "a restored copy of this cluster" if found.seen_incarnation > found.incarnation else ""
+    match found.other:
+        case None:
+            return f"the restored log lacks {found.missing} rows or cancellations taken from {subject} since the backup"
+        case Other.CLUSTER:
+            return f"{subject} was handed over by a cluster that had {found.unfinished} unfinished commands"
+        case Other.UNKNOWN:
+            other, token = restored or "another log or a newer copy of this one", found.evidence.removeprefix("token ")
+            repeats = f"; this log could repeat {found.repeatable} commands" if found.repeatable else ""
+            return f"{subject} was used since with {other}, whose token is {token}{repeats}"
+    other = restored or ("a newer copy of this log" if found.other is Other.COPY else "another log")
+    return (
+        f"{subject} was used since with {other}, which had {found.unfinished} unfinished commands; "
+        f"this log lacks {found.missing} of its rows or cancellations, and could repeat {found.repeatable} commands"
+    )
+
+
+def _other_cluster(name: str, refuse: Refuse) -> Cause:
+    assert refuse.source.owner is not None
+    cluster, stamp = refuse.source.owner.cluster, refuse.source.stamp or Stamp()
+    first = "use the data directory that has that cluster's commands, or restore a backup of it"
+    if cluster == DEV_CLUSTER:
+        first = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
+    counted, release = "", "DELETE FROM fencepost_source, start the node, and run"
+    if stamp.history and cluster != DEV_CLUSTER:
+        counted = f"; that cluster had {stamp.unfinished} unfinished commands"
+        release = "UPDATE fencepost_source SET cluster = '', start the node, and run fencepost cluster accept, and"
+    return Cause(
+        f"source {name!r} belongs to cluster {cluster!r}, and this node does not{counted}",
+        f"{first}; or, to abandon that cluster, execute {release} "
+        "fencepost resource release for each resource that reports WRONG_CLUSTER",
+    )
