@@ -19,6 +19,7 @@ from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
 from ..common.adapter import LedgerAdapter, fence_of
+from ..common.errors import unavailable
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.pruning import Row, choose_pruned
 from ..common.ledger.query import UNKNOWN, answer
@@ -176,7 +177,7 @@ class PostgresResource(LedgerAdapter):
             begin, in_lanes = self._claimed.pruned, not self.dedupes_by_position
             found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
             pruned = choose_pruned([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
-            await connection.execute(tables.DELETE_OPERATIONS, self.name, pruned.expired)
+            await connection.execute(tables.DELETE_OPERATIONS, self.name, pruned.expired, token.incarnation, below)
         self._claimed.pruned = pruned.begin
         return pruned.more
 
@@ -261,15 +262,18 @@ class PostgresResource(LedgerAdapter):
                 await self._guard.batch_done(connection)
                 await self._catalog.executed(connection, {attempt.effect for attempt, _ in batch.applied})
                 try:
-                    newest = await self._record(connection, token, holder, batch) or newest
+                    last = await self._record(connection, token, holder, batch)
                 except Exception as error:
                     if look_up or sqlstate(error) != UNIQUE_VIOLATION:
                         raise
                     raise RetryWithSavepoints from error
+                if last and last - len(batch.applied) < newest:  # The database has moved since the claim.
+                    why = "the sequence of its ledger has started over"
+                    raise unavailable(self.name, why, "none needed: the next claim advances the sequence")
         except BaseException:
             self._guard.forget()
             raise
-        self._claimed.newest = newest
+        self._claimed.newest = last or newest
         self._lookups.committed(token, batch)
         return batch.outcomes
 
@@ -290,6 +294,8 @@ class PostgresResource(LedgerAdapter):
         await self._describe()
         with refusable(self.name, token, len(attempts)) as refusal:
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
+                if claiming:
+                    await connection.execute(tables.ADVANCE_SEQUENCES)
                 stored, newest = await self._locked_fence(connection, lock)
                 self._claimed.check(stored, newest, claiming=claiming)
                 try:

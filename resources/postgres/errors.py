@@ -7,6 +7,7 @@ from enum import Enum, auto
 
 from ...outbox.resource import AttemptOutcome
 from ..common.outcomes import again, failed, waits
+from .sequences import BEHIND, BEHIND_STEP
 
 
 class Cause(Enum):
@@ -92,6 +93,7 @@ _NEXT_STEPS = {
     "22P05": "the database's encoding lacks a character; use names that it has, or a UTF8 database",
     "53100": "free some space on the server's disk",
     "53300": "raise max_connections or the role's connection limit, or close other connections",
+    BEHIND: BEHIND_STEP,
     "42": _ALTERED,
     "23": "a constraint that was added to the table refuses fencepost's statement; relax it",
     "P0": "a trigger on the table refuses fencepost's statement; exempt the role in the url",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from .guard_tables import PASS
+from .sequences import catch_up, follow_replication
 
 
 class Dedupe(StrEnum):
@@ -24,7 +25,7 @@ SCHEMA_LOCK = 0x66656E6365
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
 TABLES = ("fence", "claims", "operations", "lanes", "refusals", "format", "modes", "unfenced", "writers")
 """The tables of :data:`SCHEMA` and of the guards."""
-SCHEMA = """
+SCHEMA = f"""
 -- IF NOT EXISTS would need the CREATE privilege on the database even if an administrator has made the schema.
 DO $$ BEGIN IF to_regnamespace('fencepost') IS NULL THEN CREATE SCHEMA fencepost; END IF; END $$;
 CREATE TABLE fencepost.fence (
@@ -89,7 +90,31 @@ CREATE TABLE fencepost.refusals (
 );
 CREATE TABLE fencepost.format (version integer NOT NULL);
 ALTER TABLE fencepost.format REPLICA IDENTITY FULL;
+{follow_replication("fencepost.operations", "accepted")}
+{follow_replication("fencepost.claims", "sequence")}
+{follow_replication("fencepost.refusals", "sequence")}
 """
+_CATCH_UPS = (
+    catch_up(
+        "fencepost.operations",
+        "accepted",
+        texts="resource operation_id digest effect lane holder result",
+        numbers="log_index incarnation term attempt applied_ns",
+        highest="""SELECT max((SELECT max(accepted) FROM fencepost.operations WHERE resource = fence.resource))
+            FROM fencepost.fence""",
+    ),
+    catch_up(
+        "fencepost.claims", "sequence", texts="resource holder", numbers="incarnation term accepted_before claimed_ns"
+    ),
+    catch_up(
+        "fencepost.refusals",
+        "sequence",
+        texts="resource holder stored_holder operations reason",
+        numbers="refused_ns incarnation term stored_incarnation stored_term",
+    ),
+)
+ADVANCE_SEQUENCES = f"DO $$ BEGIN {' '.join(_CATCH_UPS)} END $$"
+"""Execute this before locking the fence. A repair waits for running handlers, and those need the fence to commit."""
 LANE_INDEX = """DO $$ BEGIN IF to_regclass('fencepost.operations_by_lane') IS NULL THEN
     CREATE INDEX operations_by_lane ON fencepost.operations (resource, lane, accepted) WHERE lane <> '';
 END IF; END $$"""
@@ -186,7 +211,9 @@ WRITE_OPERATIONS = f"WITH {_WRITTEN}"
 
 READ_OLDEST = """SELECT accepted, incarnation = $2 AND (lane = '' OR $5) AS ours, log_index FROM fencepost.operations
     WHERE resource = $1 AND accepted > $3 ORDER BY accepted LIMIT $4"""
-DELETE_OPERATIONS = "DELETE FROM fencepost.operations WHERE resource = $1 AND accepted = ANY($2::bigint[])"
+DELETE_OPERATIONS = """DELETE FROM fencepost.operations
+    WHERE resource = $1 AND accepted = ANY($2::bigint[]) AND incarnation = $3 AND log_index < $4"""
+"""The position is checked again, because a sequence that has started over gives two records the same number."""
 
 READ_KNOWN = f"""SELECT operation_id, digest, result, NULL AS lane, 0, 0, 0, 0 FROM ({_FOUND}) AS found
     WHERE resource = $2

@@ -31,6 +31,7 @@ from .postgres_schema import (
     MIGRATION,
     SCHEMA,
     STAMP_MIGRATION,
+    advance_ids,
     check_tables,
     create_tables,
 )
@@ -270,6 +271,7 @@ class PostgresTable:
                 await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
                 self.stamp, compared = state.stamp, state._replace(owner=owner)
                 owner.check(await session.fetchrow(READ_OWNER))
+                await advance_ids(session, has_kept=state.can_keep)
                 if not await session.fetch(_RETRY_REFUSED, _json(effects)):
                     return
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from ...base.errors import ConfigurationError
 from ...resources.postgres.connection import Session
+from ...resources.postgres.guard_tables import PATIENCE_MS
+from ...resources.postgres.sequences import TRIGGER, catch_up, follow_replication
 from .postgres_policies import restricted_table
 from .table import (
     OWNER_COLUMNS,
@@ -29,6 +31,7 @@ CREATE TABLE IF NOT EXISTS fencepost_kept (
 );
 CREATE INDEX IF NOT EXISTS fencepost_kept_serial ON fencepost_kept (serial);
 """
+_FOLLOW_REPLICATION = follow_replication("fencepost_outbox", "id", "fencepost_kept")
 # The payload is text because a json column refuses parameters that a driver declares as strings.
 SCHEMA = f"""\
 CREATE TABLE IF NOT EXISTS fencepost_outbox (
@@ -58,7 +61,7 @@ DROP TRIGGER IF EXISTS fencepost_notify ON fencepost_outbox;
 CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEMENT
     WHEN (NOT pg_try_advisory_xact_lock_shared({IDLE_LOCK}))
     EXECUTE FUNCTION fencepost_outbox_notify();
-{_KEPT_TABLE}"""
+{_KEPT_TABLE}{_FOLLOW_REPLICATION}"""
 MIGRATION = """\
 ALTER TABLE fencepost_outbox
     ADD COLUMN not_before timestamptz,
@@ -80,6 +83,13 @@ _HAS_TABLES = "SELECT to_regclass('fencepost_outbox') IS NOT NULL AND to_regclas
 _READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_outbox', schema)) IS NOT NULL, schema
     FROM unnest(current_schemas(false)) AS schema"""
 _LEDGER_SCHEMA = "fencepost"
+_HAS_TRIGGER = f"SELECT 1 FROM pg_trigger WHERE tgrelid = 'fencepost_outbox'::regclass AND tgname = '{TRIGGER}'"
+_RENUMBER = """DECLARE early bigint; BEGIN
+    FOR early IN SELECT id FROM fencepost_outbox WHERE id <= reached
+        AND created_at > (SELECT max(created_at) FROM {} WHERE id >= least(reached + 1, highest)) ORDER BY id
+    LOOP UPDATE fencepost_outbox SET id = DEFAULT WHERE id = early; END LOOP;
+END;"""
+"""Moves the rows that were written since the sequence started over to the end, so that they overtake no older row."""
 
 
 async def create_tables(session: Session, source: str, schema: str) -> Location:
@@ -109,13 +119,26 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
         await session.execute(MIGRATION)
     # Older tables work as they are, so a role that may not change them must still be able to start.
     complete = await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT}")
-    if not complete and (complete := await session.fetchval(_MAY_MIGRATE)):
+    if await session.fetchval(_MAY_MIGRATE):
         await session.execute(
             "SELECT set_config('search_path', $1 || ',' || current_setting('search_path'), true)", target
         )
-        await session.execute(STAMP_MIGRATION)
+        if not complete:
+            await session.execute(STAMP_MIGRATION)
+            complete = True
+        if not await session.fetch(_HAS_TRIGGER):  # If the table is busy, the next call adds the trigger.
+            await session.in_savepoint(session.execute, f"SET LOCAL lock_timeout = {PATIENCE_MS};{_FOLLOW_REPLICATION}")
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
     return Location(f"{target}.fencepost_outbox", skipped, migrate, complete)
+
+
+async def advance_ids(session: Session, *, has_kept: bool) -> None:
+    """Make new rows come after all waiting and kept rows, even if the sequence of the ids has started over."""
+    kept = " UNION ALL SELECT id, created_at FROM fencepost_kept" if has_kept else ""
+    rows = f"(SELECT id, created_at FROM fencepost_outbox{kept}) AS numbered"
+    highest, renumber = f"SELECT max(id) FROM {rows}", _RENUMBER.format(rows)
+    block = catch_up("fencepost_outbox", "id", texts="resource effect", highest=highest, then=renumber)
+    await session.execute(f"DO $$ {block} $$")
 
 
 async def check_tables(session: Session, source: str, place: str) -> None:

@@ -19,6 +19,7 @@ from ....resources.common.handlers import CLAIM_TIMEOUT_S
 from ....resources.common.ledger.records import log_refusal
 from ....resources.common.outcomes import again, doubt, replay, unknown, waits
 from ....resources.common.sql.successes import judge_successes
+from ....resources.postgres import sequences
 from ....resources.python.call import Call, run_blocking
 from ....resources.python.endings import Interrupted, described
 from ....resources.python.handler import HandlerRecord
@@ -41,6 +42,7 @@ _GRANT = (
     f"and then run: {GRANTS.format(role='your_role')}"
 )
 _INSUFFICIENT_PRIVILEGE = "42501"
+_REMEDIES = {_INSUFFICIENT_PRIVILEGE: _GRANT, sequences.BEHIND: sequences.BEHIND_STEP}
 
 _log = get_logger(__name__)
 
@@ -127,7 +129,7 @@ class DatabaseLedger:
             raise misconfigured(self._name, error.message, error.next_step)
         if isinstance(error, FencepostError):
             raise error
-        remedy = _GRANT if sqlstate(error) == _INSUFFICIENT_PRIVILEGE else _CHECK_DATABASE
+        remedy = _REMEDIES.get(sqlstate(error), _CHECK_DATABASE)
         raise unavailable(self._name, described(error).partition("\n")[0], remedy) from error
 
     async def settle(

@@ -103,6 +103,8 @@ class LedgerSteps:
         """Raise the fence, and return the previous one. A refusal is returned too, so that its record can commit."""
         if self._sqlite:
             yield from self._lock()
+        else:
+            yield postgres.ADVANCE_SEQUENCES, ()
         stored = yield from self.fence()
         try:
             # Lock only to raise the fence. Every worker claims, and the current term's commits hold the row.
@@ -137,7 +139,7 @@ class LedgerSteps:
         found = yield self._sql(self._tables.READ_OLDEST, name, leader.token.incarnation, begin, limit, *in_lanes)
         rows = [Row(*row) for row in found]
         pruned = choose_pruned(rows, below=below, newest=newest[0][0] if newest else 0, begin=begin, limit=limit)
-        expired = [str(pruned.expired)] if self._sqlite else [name, pruned.expired]
+        expired = [str(pruned.expired)] if self._sqlite else [name, pruned.expired, leader.token.incarnation, below]
         yield self._sql(self._tables.DELETE_OPERATIONS, *expired)
         return pruned
 

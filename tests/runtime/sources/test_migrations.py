@@ -204,7 +204,8 @@ def test_role_that_may_create_no_schema_still_gets_the_tables_of_a_source(shop, 
     from sqlalchemy import NullPool, create_engine
 
     with login_role(postgres, "migrator") as url:
-        shop.execute("GRANT CREATE ON SCHEMA public TO migrator; DROP FUNCTION fencepost_outbox_notify")
+        shop.execute("GRANT CREATE ON SCHEMA public TO migrator")
+        shop.execute("DROP FUNCTION fencepost_outbox_notify, fencepost_outbox_advance")
         metadata.create_all(create_engine(url.replace("://", "+psycopg2://"), poolclass=NullPool))
         assert objects(shop) == initialised
 

@@ -11,10 +11,14 @@ from fencepost import EffectContext, Node, Outbox, Worker
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.ledgers import postgres as audit
-from fencepost.outbox.resource import Attempt
+from fencepost.outbox.resource import Attempt, AttemptStatus
 from fencepost.outbox.state.codec import digest_fields
 from fencepost.resources.common.ledger.audit import read_ledger
+from fencepost.resources.postgres.adapter import PostgresResource
+from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
 from ....resources.adapters import make_adapter
 from ....servers.postgres import run_aside
@@ -186,6 +190,36 @@ async def through_worker(bank, **options):
     bank.stack.push_async_callback(resource.close)
     await resource.open()
     return resource
+
+
+async def in_node(bank):
+    return await bank.resource(token=None, cluster="cluster")
+
+
+async def as_kind(bank, **options):
+    sql = "INSERT INTO payments (id) VALUES (:operation_id)"
+    if bank.url:
+        resource = make_adapter(PostgresResource, "db", url=bank.url, effects={"pay": PostgresEffect(sql)}, **options)
+    else:
+        resource = make_adapter(SqliteResource, "db", path=bank.path, effects={"pay": SqliteEffect(sql)})
+    bank.stack.push_async_callback(resource.close)
+    await resource.open()
+    return resource
+
+
+async def apply(resource, names, token=OLD):
+    """Claim, and execute a command for each letter, in one lane and at the position of the letter's code."""
+    await resource.claim(token, holder(token))
+    payload = b"{}" if resource.kind in ("sqlite", "postgres") else b"1"
+    for name in names:
+        outcome = await outcome_of(resource, attempt(name, ord(name), lane="l", payload=payload), token)
+        assert outcome.status is AttemptStatus.SUCCEEDED, outcome
+    return resource
+
+
+def alter(bank, *statements):
+    for sql in statements:
+        bank.query(sql.replace("fencepost_", "fencepost.") if bank.url else sql)
 
 
 def holder(token):

@@ -9,57 +9,36 @@ from fencepost import ResourceUnavailable, StaleLeader
 from fencepost.base.token import FencingToken
 from fencepost.outbox.capabilities import Success
 from fencepost.outbox.resource import AttemptStatus
-from fencepost.resources.postgres.adapter import PostgresResource
-from fencepost.resources.postgres.effect import PostgresEffect
-from fencepost.resources.sqlite.adapter import SqliteResource
-from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.runtime.application.worker.calls import CallHandler
 
-from ....resources.adapters import make_adapter
 from ....servers.postgres import login_role, read_only
 from ....waiting import eventually_async
-from .support import DRIVERS, NEW, OLD, attempt, holder, outcome_of, pay, through_worker, using
+from .support import (
+    DRIVERS,
+    NEW,
+    OLD,
+    alter,
+    apply,
+    as_kind,
+    attempt,
+    holder,
+    in_node,
+    outcome_of,
+    pay,
+    through_worker,
+    using,
+)
 
 RESTORED = FencingToken(2, 1)
-
-
-async def in_node(bank):
-    return await bank.resource(token=None, cluster="cluster")
-
-
-async def as_kind(bank, **options):
-    sql = "INSERT INTO payments (id) VALUES (:operation_id)"
-    if bank.url:
-        resource = make_adapter(PostgresResource, "db", url=bank.url, effects={"pay": PostgresEffect(sql)}, **options)
-    else:
-        resource = make_adapter(SqliteResource, "db", path=bank.path, effects={"pay": SqliteEffect(sql)})
-    bank.stack.push_async_callback(resource.close)
-    await resource.open()
-    return resource
 
 
 everywhere = pytest.mark.parametrize("place", [in_node, through_worker, as_kind])
 both = using("sqlite:sqlite3", "postgres:session+psycopg")
 
 
-async def apply(resource, names, token=OLD):
-    """Claim, and execute a command for each letter, in one lane and at the position of the letter's code."""
-    await resource.claim(token, holder(token))
-    payload = b"{}" if resource.kind in ("sqlite", "postgres") else b"1"
-    for name in names:
-        outcome = await outcome_of(resource, attempt(name, ord(name), lane="l", payload=payload), token)
-        assert outcome.status is AttemptStatus.SUCCEEDED, outcome
-    return resource
-
-
 async def found(resource, names, incarnation=1):
     assert resource._has_ledger
     return " ".join(await resource._look_up_successes([Success(name, "l", incarnation, ord(name)) for name in names]))
-
-
-def alter(bank, *statements):
-    for sql in statements:
-        bank.query(sql.replace("fencepost_", "fencepost.") if bank.url else sql)
 
 
 @using(*DRIVERS)
