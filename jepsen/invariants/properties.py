@@ -20,6 +20,7 @@ from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQue
 from ..sim.memory_resource import MemoryStore
 from ..sim.observer import Observer
 from ..sim.resource import OutsideResource, ResourceCall
+from ..sim.table import Database
 from ..sim.users.jobs import Invocation, Job, Reply
 from .ledger import Commit, Ledger
 from .observed import Leadership, ObservedNode, runs_of
@@ -33,6 +34,7 @@ from .outbox.follow_ups import OneFollowUp
 from .outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
 from .outbox.rows import NothingVanishes
 from .outbox.rules import OutboxRules
+from .outbox.stamps import StampOrder
 from .outbox.throttling import PauseHolds, RateHolds
 from .property import HOOKS, DiskFate, Property
 from .raft.acknowledged import Acknowledged
@@ -93,6 +95,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     TimelyCancelWins,
     SubmissionOrder,
     NothingVanishes,
+    StampOrder,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,
@@ -323,6 +326,9 @@ class Properties(Observer):
 
     def on_restored(self, resource: OutsideResource) -> None:
         self._notify("resource_restored", resource)
+
+    def on_stamp(self, database: Database) -> None:
+        self._notify("stamped", database)
 
     def on_invoked(self, invocation: Invocation) -> None:
         self.jobs.setdefault(invocation.job)

@@ -16,6 +16,7 @@ from ..sim.violation import Violation
 
 if TYPE_CHECKING:
     from ..sim.resource import OutsideResource, ResourceCall
+    from ..sim.table import Database
     from ..sim.users.jobs import Invocation, Reply
     from .ledger import Ledger
     from .observed import Leadership, ObservedNode
@@ -120,6 +121,9 @@ class Property:
 
     def resource_restored(self, resource: OutsideResource) -> None:
         """A resource was restored from a backup."""
+
+    def stamped(self, database: Database) -> None:
+        """The source has stored another stamp."""
 
     def invoked(self, invocation: Invocation) -> None: ...
 

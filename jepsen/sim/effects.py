@@ -8,8 +8,9 @@ from typing import Any
 
 from ...base.errors import ResourceUnavailable
 from ...base.token import FencingToken
+from ...outbox.capabilities import Success
 from ...outbox.dispatch.calls.runtime import Completion
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from .loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request, ResourceSpec
 from .settings import tail_delay_ns
@@ -62,6 +63,7 @@ class ResourceClient:
         self.concurrency = spec.concurrency
         self.one_per_lane = spec.one_per_lane
         self.effects = frozenset(spec.effects)
+        self._has_ledger = spec.guarantee is Guarantee.FENCED
         self.under_way = 0
         """The number of ``execute`` calls in flight."""
         self.closed = False
@@ -106,7 +108,18 @@ class ResourceClient:
         finally:
             self.under_way -= 1
 
-    async def _call(self, kind: str, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> Any:
+    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+        found: list[Found] = await self._call("look-up", NO_TOKEN, "", (), successes)
+        return found
+
+    async def _call(
+        self,
+        kind: str,
+        token: FencingToken,
+        holder: str,
+        attempts: Sequence[Attempt],
+        successes: Sequence[Success] = (),
+    ) -> Any:
         thread = self._thread
         answered = thread.create_future()
         settings = self._outside.settings
@@ -123,7 +136,16 @@ class ResourceClient:
                 answered.set_exception(error)
 
         request = Request(
-            kind, self._node, self._boot, token, holder, attempts, thread.agenda.now_ns, reply, self.guarantee
+            kind,
+            self._node,
+            self._boot,
+            token,
+            holder,
+            attempts,
+            thread.agenda.now_ns,
+            reply,
+            self.guarantee,
+            successes,
         )
         # Scheduled outside the process, so that the call arrives even if the process dies.
         self._outside.send(request, self._latency_ns())

@@ -15,6 +15,7 @@ from ...raft.core.messages import Message
 if TYPE_CHECKING:
     from .node import SimNode
     from .resource import OutsideResource, ResourceCall
+    from .table import Database
     from .users.jobs import Invocation, Reply
 
 
@@ -56,6 +57,9 @@ class Observer:
     def on_restored(self, resource: OutsideResource) -> None:
         """A resource was restored from a backup."""
 
+    def on_stamp(self, database: Database) -> None:
+        """The source has stored another stamp."""
+
     def on_invoked(self, invocation: Invocation) -> None:
         """A client has sent a request."""
 
@@ -79,6 +83,7 @@ class Hooks:
         self.on_effect: list[Callable[[str, str, FencingToken], None]] = []
         self.on_resource: list[Callable[[ResourceCall], None]] = []
         self.on_restored: list[Callable[[OutsideResource], None]] = []
+        self.on_stamp: list[Callable[[Database], None]] = []
         self.on_invoked: list[Callable[[Invocation], None]] = []
         self.on_answered: list[Callable[[Invocation, Answer | Reply | None], None]] = []
 

@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from ...base.errors import FencepostError, ResourceUnavailable
 from ...base.errors import Outcome as OutcomeOf
 from ...base.token import FencingToken
+from ...outbox.capabilities import Success
 from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...outbox.resource import Attempt, AttemptOutcome, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, Found, Guarantee
 from .loop import SimLoop
 from .memory_resource import Effect, FakeResource, MemoryStore
 from .settings import ResourceSettings
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-READ_ONLY = frozenset({"fence", "query"})
+READ_ONLY = frozenset({"fence", "query", "look-up"})
 
 
 class ResourceSpec(NamedTuple):
@@ -83,7 +84,7 @@ class ResourceCall(NamedTuple):
     sent_ns: int
     resource: str
     kind: str
-    """``claim``, ``execute``, ``fence`` or ``query``."""
+    """``claim``, ``execute``, ``fence``, ``query`` or ``look-up``."""
     node: str
     boot: int
     token: FencingToken
@@ -115,6 +116,8 @@ class Request:
     """Sends ``(result, error)`` back to the caller. The reply may be lost on the way."""
     guarantee: Guarantee | None = None
     """The guarantee that the caller's file declares. A caller that declares ``naked`` sends no idempotency key."""
+    successes: Sequence[Success] = ()
+    """What a ``look-up`` asks about."""
 
 
 NO_TOKEN = FencingToken(0, 0)
@@ -240,6 +243,10 @@ class OutsideResource:
         slow = self.settings._replace(tail_max_ns=0) != self.spec.settings._replace(tail_max_ns=0)
         return not (self.store.down or self.hanging or self.lost_answers or slow or node in self.unreached)
 
+    def holds(self, operation_id: str) -> bool:
+        """Whether the ledger has this command's effect."""
+        return (self.name, operation_id) in self.store.first
+
     def expects(self, operation_id: str) -> bool:
         """Whether a call with this operation id is in flight."""
         return any(each.operation_id == operation_id for request in self._expected for each in request.attempts)
@@ -277,6 +284,10 @@ class OutsideResource:
                 result = _run_now(inner.claim(request.token, request.holder))
             elif request.kind == "query":
                 result = _run_now(inner.query(request.attempts[0]))
+            elif request.kind == "look-up":
+                result = [
+                    Found.APPLIED if self.holds(each.operation_id) else Found.NOT_APPLIED for each in request.successes
+                ]
             else:
                 result = _run_now(inner.fence())
         except FencepostError as raised:

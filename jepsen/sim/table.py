@@ -11,7 +11,7 @@ from random import Random
 from typing import TypeVar
 
 from ...base.errors import ResourceUnavailable
-from ...base.units import SECOND
+from ...base.units import MILLISECOND, SECOND
 from ...outbox.state.codec import Command
 from ...runtime.sources.sqlite import SCHEMA, SqliteTable
 from ...runtime.sources.table import CANCELLATION
@@ -34,6 +34,12 @@ class Database:
         self.withdrawn: set[str] = set()
         """The operation ids of the rows that an operator or a restore of this database has removed."""
         self.restored = False
+        self.on_stamp: Callable[[], None] = lambda: None
+        """Called after each transaction that has stored another stamp."""
+        self.serials: set[int] = set()
+        """The serial of every stamp that was ever stored."""
+        self.lost_serials: set[int] = set()
+        """The serials of the stamps that a restore of this database has undone."""
         self.batch_rows = chance.choice((3, SqliteTable.batch_rows))
         """Often tiny, so that a short run has rows beyond the relay's first batch."""
         self.failing = 0.0
@@ -53,8 +59,8 @@ class Database:
         with self.connection:
             self.connection.execute(
                 "INSERT INTO fencepost_outbox (operation_id, resource, effect, lane, payload, not_before, deadline, "
-                "created_at) VALUES (?, ?, ?, ?, ?, ?, ?, datetime(?, 'unixepoch'))",
-                (*command[:4], command.payload.decode(), *times, self._time_ns() // SECOND),
+                "created_at) VALUES (?, ?, ?, ?, ?, ?, ?, strftime('%Y-%m-%d %H:%M:%f', ?, 'unixepoch'))",
+                (*command[:4], command.payload.decode(), *times, self._time_ns() // MILLISECOND / 1000),
             )
 
     def cancel(self, operation_id: str, *, in_time: bool) -> None:
@@ -64,6 +70,10 @@ class Database:
     def keeps(self, operation_id: str) -> bool:
         return bool(self.keep_ns) and operation_id in self.inserted
 
+    def serial(self) -> int:
+        """The serial of the stored stamp; 0 if there is none."""
+        return sum(serial for (serial,) in self.connection.execute("SELECT serial FROM fencepost_source"))
+
     def backup(self) -> bytes:
         return self.connection.serialize()
 
@@ -72,6 +82,7 @@ class Database:
         rows, cancellations = self.commands(), self.cancellations()
         self.connection.deserialize(backup)
         self.restored = True
+        self.lost_serials |= {each for each in self.serials if each > self.serial()}
         self.withdrawn |= rows - self.commands()
         self.cancelled |= dict.fromkeys(cancellations - self.cancellations(), False)
 
@@ -115,8 +126,12 @@ class SimTable(SqliteTable):
         drawn = database.chance.random()
         if drawn < database.failing / 2:
             raise ResourceUnavailable("the database is unreachable")
+        before = database.serial()
         with database.connection:
             result = work(database.connection)
+        if (serial := database.serial()) != before:
+            database.serials.add(serial)
+            database.on_stamp()
         if write:
             await asyncio.sleep(LATENCY_MAX_S * database.chance.random())
         if drawn < database.failing:

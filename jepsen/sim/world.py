@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, MutableMapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from itertools import count
 from typing import Any, Self
 
@@ -112,6 +113,8 @@ class World:
             Database(stream(seed, "database"), SimClock(self.agenda).time_ns, keep_rows=keep_rows) if source else None
         )
         """The outbox table that every node has as its source, if any."""
+        if self.database:
+            self.database.on_stamp = partial(self.hooks.call, self.hooks.on_stamp, self.database)
         self.submitted: dict[str, Command] = {}
         """The commands of rows and of pipelining clients, by operation id and in the order of submission."""
         self.hosts: dict[str, Host] = {}
