@@ -42,6 +42,10 @@ class Ledger:
         """The ids of commands whose state in the cluster may be wrong, because a restore or forced recovery lost log
         entries about them (docs/backup.md).
         """
+        self.endings_kept_to = 0
+        """After a restore: the backup or the source holds every ending up to this index of the lost log."""
+        self.went_back = False
+        """Whether the nodes were started on empty disks or on older copies, in this incarnation or the one before."""
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
         """Entries up to this index are committed, but their contents are unknown."""
@@ -119,9 +123,13 @@ class Ledger:
         ledger = Ledger(self.world, self.incarnation + 1)
         ledger.forced_index = kept_index + 1 if forced else 0
         ledger.redriven = set(self.redriven)
+        ledger.went_back = self.went_back
         database = self.world.database
+        # The leader keeps an ending before it stores a stamp of a later time.
+        kept_ns = database.serial() if database and database.keep_ns else 0
+        ledger.endings_kept_to = max([kept_index, *(each.index for each in self.committed if each.time_ns < kept_ns)])
         later = (name for name, index in self.first_index.items() if index > kept_index)
-        ledger.unknowable = {name for name in later if not (database and database.keeps(name))}
+        ledger.unknowable = self.unknowable | {name for name in later if not (database and database.keeps(name))}
         lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if is_outbox(each, REDRIVE))
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
         # A forced recovery can commit entries that the old cluster had overwritten. The state of any command may then

@@ -31,7 +31,7 @@ from .outbox.bounded_concurrency import BoundedConcurrency
 from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .outbox.follow_ups import OneFollowUp
-from .outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
+from .outbox.requests import CancelHolds, EndingsSurvive, SubmissionOrder, TimelyCancelWins
 from .outbox.rows import NothingVanishes
 from .outbox.rules import OutboxRules
 from .outbox.stamps import StampOrder
@@ -91,6 +91,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     PauseHolds,
     RateHolds,
     CancelHolds,
+    EndingsSurvive,
     RunApart,
     TimelyCancelWins,
     SubmissionOrder,

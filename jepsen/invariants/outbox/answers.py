@@ -35,7 +35,6 @@ class _Denial(NamedTuple):
     asked_at: int
     """The commit index when the request was sent."""
     answered_at: int
-    dead: bool
 
 
 class TrueAnswers(Property):
@@ -74,17 +73,15 @@ class TrueAnswers(Property):
                 continue
             # A redriven command is sent with the log index of the redrive.
             redriven = call.token.incarnation == self.ledger.incarnation and attempt.index > denial.asked_at
-            if denial.final or not redriven:
+            if denial.final or not redriven or attempt.operation_id not in self.ledger.redriven:
                 raise self.broken(f"{denial.told}, and then it took effect in {text(call)}")
 
     def incarnation_began(self, kept_index: int) -> None:
-        """After a restore of the cluster, forget the "not applied" answers that depended on log entries which the
-        restore lost.
-        """
+        """After a restore of the cluster, forget the "not applied" answers that neither backup nor source holds."""
         self._denials = {
-            name: denial
+            name: denial._replace(asked_at=min(denial.asked_at, kept_index))
             for name, denial in self._denials.items()
-            if not denial.dead and denial.answered_at <= kept_index and name not in self.ledger.unknowable
+            if denial.answered_at <= self.ledger.endings_kept_to and name not in self.ledger.unknowable
         }
 
     def invoked(self, invocation: Invocation) -> None:
@@ -100,13 +97,7 @@ class TrueAnswers(Property):
             elif operation_id in self.ledger.unknowable:
                 continue
             elif state in _NOT_APPLIED and not statement.may_have_been_applied:
-                denial = _Denial(
-                    told,
-                    state == CommandState.CANCELLED,
-                    asked_at,
-                    self.ledger.last_index,
-                    state == CommandState.DEAD,
-                )
+                denial = _Denial(told, state == CommandState.CANCELLED, asked_at, self.ledger.last_index)
                 self._check_not_applied(denial, operation_id, invocation.sent_ns)
             elif statement.may_have_been_applied is False:
                 self._check_not_inherited(told, operation_id, asked_at)

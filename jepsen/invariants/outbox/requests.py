@@ -6,6 +6,7 @@ from typing import Any
 
 from ....base.token import FencingToken
 from ....outbox.state.codec import CANCEL, EXPIRY, REDRIVE, Redrive, decode
+from ....outbox.state.command_state import CommandState
 from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
@@ -92,6 +93,38 @@ class CancelHolds(Property):
             for name, request in self._requests.items()
             if request[0] <= kept_index and name not in unknowable
         }
+
+
+class EndingsSurvive(Property):
+    """A restored cluster does not send a command that had failed for good or was to be cancelled, unless it is
+    redriven. With ``keep_rows`` that includes the endings after the backup, whether or not a client was told of them.
+    """
+
+    name = "endings survive"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._first = ledger
+        self._ended: dict[str, str] = {}
+        """The state of each such command in the lost log, by operation id."""
+
+    def incarnation_began(self, kept_index: int) -> None:
+        lost = self._first.reference.caught_up(None, self.ledger.endings_kept_to).machine
+        for each in lost.commands.values():
+            ended = each.state in (CommandState.FAILED, CommandState.DEAD) or each.cancel_ns
+            if ended and each.operation_id not in self.ledger.unknowable:
+                self._ended[each.operation_id] = each.state
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        for entry in entries if self._ended else ():
+            if is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
+                self._ended.pop(redrive.operation_id, None)
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in call.attempts if call.token.incarnation == self.ledger.incarnation else ():
+            if state := self._ended.get(attempt.operation_id):
+                raise self.broken(f"{attempt.operation_id!r} was {state} before the restore, and is in {text(call)}")
 
 
 class TimelyCancelWins(Property):

@@ -48,8 +48,9 @@ def test_command_reported_as_not_applied_may_take_effect_later_only_if_it_was_re
         redriven_at = it.ledger.last_index + 1
         for name, state in (("redriven", "dead"), ("not redriven", "dead"), ("cancelled", "cancelled")):
             say(it, name, state)
+        it.ledger.redriven |= {"redriven", "cancelled"}
         it.tell(TrueAnswers, effect(it, "redriven", redriven_at))
-        for call in (effect(it, "not redriven"), effect(it, "cancelled", redriven_at)):
+        for call in (effect(it, "redriven"), effect(it, "not redriven", redriven_at), effect(it, "cancelled", redriven_at)):
             with it.breaks(TrueAnswers, "and then it took effect"):
                 it.tell(TrueAnswers, call)
 
