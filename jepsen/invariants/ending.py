@@ -32,7 +32,7 @@ from ..sim.resource import OutsideResource
 from ..sim.users.jobs import Fate, Job
 from .histories import History, Past, is_list, of_fence, of_log, of_registers, repeated, unrequested
 from .image import LogImage
-from .ledger import Ledger
+from .ledger import Ledger, as_requested
 from .observed import ObservedNode
 from .properties import Properties, properties_of
 from .property import PropertyViolated
@@ -200,7 +200,11 @@ def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
     for name in ledger.world.database.cancelled if ledger.world.database else ():
         submitted.add(encode(ledger.world.submitted[name]._replace(not_before_ns=NEVER_NS, deadline_ns=0)))
     for entry in unrequested(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
-        if entry.term in ledger.leaderships and entry.data not in submitted and not _is_kept_row(ledger, entry):
+        if (
+            entry.term in ledger.leaderships
+            and as_requested(entry) not in submitted
+            and not _is_kept_row(ledger, entry)
+        ):
             raise PropertyViolated("history", f"no client requested {entry}")
 
 

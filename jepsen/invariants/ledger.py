@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...outbox.state.codec import REDRIVE, SUBMIT, Command, Redrive, decode
+from ...outbox.state.codec import REDO, REDRIVE, SUBMIT, Command, Redo, Redrive, decode, encode, receipt_in
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
 from .observed import Leadership, ObservedNode
@@ -38,6 +38,8 @@ class Ledger:
         """The index of the configuration that a forced recovery appended, if any."""
         self.redriven: set[str] = set()
         """Ids for which a redrive was committed."""
+        self.redone: set[str] = set()
+        """Ids for which a redo of a lost effect was committed."""
         self.unknowable: set[str] = set()
         """The ids of commands whose state in the cluster may be wrong, because a restore or forced recovery lost log
         entries about them (docs/backup.md).
@@ -102,6 +104,8 @@ class Ledger:
                 self.no_ops.setdefault(entry.term, entry.index)
             elif is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
                 self.redriven.add(redrive.operation_id)
+            elif is_outbox(entry, REDO) and isinstance(redo := decode(entry.data), Redo):
+                self.redone.update(redo.ids)
             elif is_submission(entry):
                 command = decode(entry.data)
                 assert isinstance(command, Command)
@@ -150,6 +154,11 @@ class Ledger:
 
 def is_submission(entry: Entry) -> bool:
     return is_outbox(entry, SUBMIT)
+
+
+def as_requested(entry: Entry) -> bytes:
+    """The entry's data without the receipt that the leader adds to the command of a row."""
+    return encode(decode(entry.data)) if is_submission(entry) and receipt_in(entry.data) else entry.data
 
 
 def is_outbox(entry: Entry, kind: int) -> bool:

@@ -31,6 +31,7 @@ from .outbox.bounded_concurrency import BoundedConcurrency
 from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .outbox.follow_ups import OneFollowUp
+from .outbox.losses import LostRowsWait, TrueLosses
 from .outbox.requests import CancelHolds, EndingsSurvive, SubmissionOrder, TimelyCancelWins
 from .outbox.rows import NothingVanishes
 from .outbox.rules import OutboxRules
@@ -97,6 +98,8 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     SubmissionOrder,
     NothingVanishes,
     StampOrder,
+    TrueLosses,
+    LostRowsWait,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,

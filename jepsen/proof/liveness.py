@@ -14,13 +14,16 @@ from ...base.units import MILLISECOND, SECOND
 from ...outbox.dispatch.policy import OnDead
 from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.loss_table import Lost
 from ...outbox.state.record import TERMINAL
-from ...raft.core.level import SUPPORTED_LEVEL
+from ...raft.node.apply.counterparts import STAMPS_LEVEL
+from ..invariants.outbox.losses import missing_effects
 from ..sim.users.clients import Client
 from ..sim.users.decisions import Decisions
 
 if TYPE_CHECKING:
     from ..sim.node import SimNode
+    from ..sim.users.jobs import Job
     from ..sim.users.load import Load
     from ..sim.world import World
     from .stage import Stage
@@ -45,6 +48,8 @@ class Liveness:
         self._load = load
         self._operator = Client(world, "healing operator")
         self._decisions = Decisions(world, self._operator)
+        self._redo: Job | None = None
+        self._used_all = False
 
     # -- recovery -----------------------------------------------------------------------------------
 
@@ -60,6 +65,7 @@ class Liveness:
         self._until(lambda: "" if all(job.ended_ns for job in jobs) else f"a fresh command stays open: {jobs}")
         if not all(job.done for job in jobs):
             raise world.violation(f"liveness: a fresh command was not done: {jobs}")
+        self._used_all = True
         self._until(self._why_not_recovered)
         self.alive_ns = world.now_ns - began_ns
         self._stage.operator.reduce_to(self._nodes)
@@ -99,12 +105,14 @@ class Liveness:
             return why
         leader = self._world.leader()
         assert leader is not None
-        if self._world.incarnation > 1 and leader.levels.level < SUPPORTED_LEVEL:
+        if self._world.incarnation > 1 and leader.levels.level < STAMPS_LEVEL:
             self._ask(leader, "cluster.upgrade")
             return "restored commands may be waiting for the upgrade"
         for name in leader.applier.cluster.pauses:
             self._ask(leader, "resource.resume", name=name)
             return f"resource {name} is paused"
+        if why := self._repair_lost_effects(leader):
+            return why
         clients = (*self._load.clients, *self._stage.others, self._operator)
         wanted = [client.job for client in clients if client.job is not None]
         if wanted or not self._load.at_rest:
@@ -116,6 +124,20 @@ class Liveness:
         if configuration.is_joint or configuration != leader.raft.configuration:
             return f"the configuration {configuration} is not left"
         return self._not_caught_up(leader) or self._open_commands(leader) or self._open_submissions()
+
+    def _repair_lost_effects(self, leader: SimNode) -> str:
+        """Do what the finding says: execute the lost effects again, and give up those that this leaves out."""
+        for name in sorted({name for lost, name, _ in leader.machine.losses.open if lost is Lost.EFFECT}):
+            if self._operator.job is None:
+                last, self._redo = self._redo, None
+                if last and last.done and last.value["skipped"] and not last.value["redone"]:
+                    self._ask(leader, "cluster.accept", name=last.parameters["resource"])
+                else:
+                    self._redo = self._operator.call("cluster.redo", at=leader.name, once=True, resource=name)
+            return f"resource {name} lacks effects"
+        unnamed = set(missing_effects(self._world, leader.machine)).difference(leader.machine.losses.by_id[Lost.EFFECT])
+        # A resource that has gone back is noticed only once it is used.
+        return f"these lost effects are not named: {sorted(unnamed)}" if unnamed and self._used_all else ""
 
     def _open_submissions(self) -> str:
         if self._world.database is not None and (rows := self._world.database.operation_ids()):

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.level import SUPPORTED_LEVEL
+from ...raft.node.apply.counterparts import STAMPS_LEVEL
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform
@@ -135,7 +136,7 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     settings["source"] = int(any(fault.kind in ("clients.rows", *FORGETTING) for fault in faults))
-    if hard_state or settings["level"] < SUPPORTED_LEVEL:
+    if hard_state or settings["level"] < STAMPS_LEVEL:
         settings["keep_rows"] = 0  # Lower feature levels keep no rows.
     if holders:
         # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire.
@@ -217,7 +218,7 @@ def _settings(random: Random) -> dict[str, Any]:
         "retention_s": random.choice((0, 300)),
         "on_dead": random.choice(("continue", "block")),
         "queryable": random.choice((0, 1)),
-        "level": random.choice((1, 2, *[SUPPORTED_LEVEL] * 6)),
+        "level": random.choice((1, 2, STAMPS_LEVEL, *[SUPPORTED_LEVEL] * 5)),
         "horizon_s": random.choice((0, HORIZON_S, HORIZON_S)),
         "rate": random.choice((0, 10)),
         "max_pending": random.choice((0, 0, 8, 24)),

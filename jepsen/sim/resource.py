@@ -141,6 +141,8 @@ class OutsideResource:
         self.calls: list[ResourceCall] = []
         self.events: list[tuple[int, str]] = []
         """(time, description) of restarts, restores and outages."""
+        self.lost_effects: set[str] = set()
+        """The operation ids of the effects that a restore has ever undone."""
         self.zombies = 0
         self.unreached: dict[str, None] = {}
         """Nodes that are partitioned from this resource."""
@@ -217,6 +219,7 @@ class OutsideResource:
     def restore(self, backup: MemoryStore) -> None:
         """Restore a backup, which also rolls back the fence and the deduplication records."""
         self._note(f"restored to {len(backup.operations)} of {len(self.store.operations)} operations")
+        self.lost_effects |= {name for _, name in set(self.store.effects).difference(backup.effects)}
         vars(self.store).update({name: copy(value) for name, value in vars(backup).items()}, down=self.store.down)
         for hook in self.hooks.on_restored:
             hook(self)

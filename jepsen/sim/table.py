@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from ...base.errors import ResourceUnavailable
 from ...base.units import MILLISECOND, SECOND
@@ -25,12 +25,24 @@ KEEP_NS = 1000 * 86_400 * SECOND
 """Longer than any clock jumps, so that every backup is young enough."""
 
 
+class Backup(NamedTuple):
+    contents: bytes
+    insertions: int
+    """How many rows had been inserted by then."""
+
+
 class Database:
     def __init__(self, chance: Random, time_ns: Callable[[], int], *, keep_rows: bool = False) -> None:
         self.chance = chance
         self._time_ns = time_ns
         self.keep_ns = KEEP_NS if keep_rows else 0
         self.inserted: set[str] = set()
+        self._insertions: list[Command] = []
+        self.lost_rows: set[str] = set()
+        self.lost_cancellations: set[str] = set()
+        """The operation ids of the rows and of the cancellations whose insertion a restore has undone."""
+        self.server = 0
+        """Incremented to break all connections."""
         self.withdrawn: set[str] = set()
         """The operation ids of the rows that an operator or a restore of this database has removed."""
         self.restored = False
@@ -55,6 +67,7 @@ class Database:
 
     def insert(self, command: Command) -> None:
         self.inserted.add(command.operation_id)
+        self._insertions.append(command)
         times = [f"{at // SECOND}.{at % SECOND:09}" if at else None for at in command[5:7]]
         with self.connection:
             self.connection.execute(
@@ -74,13 +87,15 @@ class Database:
         """The serial of the stored stamp; 0 if there is none."""
         return sum(serial for (serial,) in self.connection.execute("SELECT serial FROM fencepost_source"))
 
-    def backup(self) -> bytes:
-        return self.connection.serialize()
+    def backup(self) -> Backup:
+        return Backup(self.connection.serialize(), len(self._insertions))
 
-    def restore(self, backup: bytes) -> None:
+    def restore(self, backup: Backup) -> None:
         """Go back to a backup. That undoes the application's later requests, unless the cluster has taken them."""
         rows, cancellations = self.commands(), self.cancellations()
-        self.connection.deserialize(backup)
+        self.connection.deserialize(backup.contents)
+        for row in self._insertions[backup.insertions :]:
+            (self.lost_cancellations if row[1:3] == CANCELLATION else self.lost_rows).add(row.operation_id)
         self.restored = True
         self.lost_serials |= {each for each in self.serials if each > self.serial()}
         self.withdrawn |= rows - self.commands()
@@ -119,12 +134,14 @@ class SimTable(SqliteTable):
         self._database = database
         self.batch_rows = database.batch_rows
         self._version_checked = True
+        self._server = database.server
 
     async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
         database = self._database
         await asyncio.sleep(LATENCY_MAX_S * database.chance.random())
         drawn = database.chance.random()
-        if drawn < database.failing / 2:
+        connected_to, self._server = self._server, database.server
+        if drawn < database.failing / 2 or connected_to != database.server:
             raise ResourceUnavailable("the database is unreachable")
         before = database.serial()
         with database.connection:

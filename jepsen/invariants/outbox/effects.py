@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus, Guarantee
-from ....outbox.state.codec import Redrive, decode, digest
+from ....outbox.state.codec import Redo, Redrive, decode, digest
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.on_end import is_follow_up_id
 from ....outbox.state.record import TERMINAL, CommandRecord
@@ -85,7 +85,7 @@ class EffectCommitted(Property):
             self._check(call, attempt)
 
     def _check(self, call: ResourceCall, attempt: AttemptRecord) -> None:
-        index = self._submitted_at(attempt.index)
+        index = self._submitted_at(attempt.index, attempt.operation_id)
         what = f"{attempt.operation_id!r} took effect in {text(call)} as the command at index {index}"
         if index <= max(self.ledger.base, self.ledger.reference.start_index) or is_follow_up_id(attempt.operation_id):
             self._check_older(what, call, attempt)
@@ -102,13 +102,15 @@ class EffectCommitted(Property):
         if sent != known:
             raise self.broken(f"{what}, with {sent}; committed there is {known}")
 
-    def _submitted_at(self, place: int) -> int:
+    def _submitted_at(self, place: int, operation_id: str) -> int:
         """The log index at which the command with lane position ``place`` was submitted. The two numbers differ if the
-        command was redriven.
+        command was redriven or redone.
         """
         entry = self.ledger.entry(place)
-        redrive = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
-        return self.ledger.first_index.get(redrive.operation_id, 0) if isinstance(redrive, Redrive) else place
+        made = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
+        if isinstance(made, Redo) and operation_id in made.ids:
+            return self.ledger.first_index.get(operation_id, 0)
+        return self.ledger.first_index.get(made.operation_id, 0) if isinstance(made, Redrive) else place
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
         """Check the effect of a command whose submission the checker has not seen: a follow-up, or a command from

@@ -9,14 +9,16 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from ....outbox.state.codec import ENQUEUE
+from ....outbox.state.codec import ABANDON, ENQUEUE, Abandon, decode
+from ....outbox.state.command_state import CommandState
+from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import OnEndInLane
 from ....outbox.state.record import CommandRecord
 from ....outbox.state.state import FollowUp
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.invariants import Summary
 from ...sim.resource import OutsideResource, ResourceCall
-from ..ledger import Ledger
+from ..ledger import Ledger, is_outbox
 from ..observed import ObservedNode
 from ..property import Property
 from ..reference import Replay
@@ -48,7 +50,7 @@ class OneFollowUp(Property):
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         """A target never gets an older ending after a newer one of its command or, with ``on_end_in_lane``, lane.
 
-        A redrive moves a follow-up behind those of the lane's other commands.
+        A redrive or a redo moves a follow-up behind those of the lane's other commands.
         """
         for attempt in effects_of(call):
             if attempt.operation_id not in self._endings:
@@ -56,7 +58,7 @@ class OneFollowUp(Property):
             index, command = self._endings[attempt.operation_id]
             keys: list[int | tuple[str, str]] = [command.index]
             in_lane = isinstance(self.ledger.world.on_end[command.resource, command.effect], OnEndInLane)
-            if in_lane and command.lane and attempt.operation_id not in self.ledger.redriven:
+            if in_lane and command.lane and attempt.operation_id not in self.ledger.redriven | self.ledger.redone:
                 keys.append((command.resource, command.lane))
             for key in keys:
                 if index < self._delivered.get(key, 0):
@@ -76,7 +78,12 @@ class OneFollowUp(Property):
         tables = (*machine.pending.values(), *machine.dead.values())
         states = {operation: operation.state for table in tables for operation in table.values()}
         waiting = list(machine.follow_ups.values())
+        redoing = {
+            name for name, loss in machine.losses.by_id[Lost.EFFECT].items() if loss.status is LossStatus.REDOING
+        }
         replay.applier.apply([entry])
+        if is_outbox(entry, ABANDON) and isinstance(abandon := decode(entry.data), Abandon):
+            waiting = [each for each in waiting if each.id not in abandon.ids]
         if waiting and entry.kind == EntryKind.OUTBOX and entry.data[1] == ENQUEUE:
             self._enqueued(entry, waiting.pop(0), machine.by_index.get(entry.index))
         now = list(machine.follow_ups.values())
@@ -86,6 +93,10 @@ class OneFollowUp(Property):
         for operation, state in states.items():
             on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
             if on_end is None or operation.state is state or operation.state not in on_end.states:
+                continue
+            if operation.operation_id in redoing and operation.state is CommandState.SUCCEEDED:
+                continue  # This success was reported the first time.
+            if operation.cancel_ns and machine.losses.status(Lost.ROW, operation.operation_id) is LossStatus.ABANDONED:
                 continue
             own = [each for each in created if each.command_id == operation.operation_id]
             expected = [(on_end.resource, on_end.effect, operation.state, operation.result, operation.payload)]

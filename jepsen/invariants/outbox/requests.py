@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ....base.token import FencingToken
-from ....outbox.state.codec import CANCEL, EXPIRY, REDRIVE, Redrive, decode
+from ....outbox.state.codec import ABANDON, CANCEL, EXPIRY, REDRIVE, Redrive, decode
 from ....outbox.state.command_state import CommandState
 from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
@@ -18,7 +18,7 @@ from .calls import effects_of, text
 class SubmissionOrder(Property):
     """The commands that one client or one table submitted to a lane take effect in that order.
 
-    A redrive gives a command a new place, and so does submitting it again after a restore has lost it.
+    A redrive or a redo gives a command a new place, and so does submitting it again after a restore has lost it.
     """
 
     name = "submission order"
@@ -33,7 +33,8 @@ class SubmissionOrder(Property):
         ledger, submitted = self.ledger, self.ledger.world.submitted
         for attempt in effects_of(call) if call.token.incarnation == ledger.incarnation else ():
             name, lane = attempt.operation_id, (call.resource, attempt.lane)
-            if attempt.lane and name in submitted and name not in ledger.redriven and name not in ledger.unknowable:
+            moved = name in ledger.redriven or name in ledger.redone or name in ledger.unknowable
+            if attempt.lane and name in submitted and not moved:
                 latest, order = self._latest.get(lane, name), list(submitted)
                 if order.index(name) < order.index(latest):
                     raise self.broken(
@@ -70,7 +71,7 @@ class CancelHolds(Property):
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
         for entry, changed in zip(entries, results, strict=True):
             # A request that came too late changes no command.
-            for command in changed if is_outbox(entry, CANCEL) else ():
+            for command in changed if is_outbox(entry, CANCEL) or is_outbox(entry, ABANDON) else ():
                 token = FencingToken(self.ledger.incarnation, entry.term)
                 for row in command.history:
                     if row.index == entry.index:

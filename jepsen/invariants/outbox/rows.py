@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from ....raft.core.entry import Entry, EntryKind
-from ....raft.core.level import SUPPORTED_LEVEL
+from ....raft.node.apply.counterparts import STAMPS_LEVEL
 from ..ledger import Ledger
 from ..observed import ObservedNode
 from ..property import Property
@@ -49,19 +49,19 @@ class NothingVanishes(Property):
         missing = set(world.submitted).difference(ledger.first_index, inherited, self._abandoned, withdrawn)
         if lost := missing - self._not_kept:
             raise self.broken(f"these commands were submitted and are not in the log: {sorted(lost)}")
-        if missing and (leader := world.leader()) and not reports_disagreement(world):
-            state = leader.applier.cluster.state
-            if (state.level, state.level_index) == (SUPPORTED_LEVEL, 1):  # Lower levels do not count the taken rows.
+        if missing and not reports_disagreement(world):
+            state = self._first.reference.at_end().applier.cluster.state
+            if state.level >= STAMPS_LEVEL and state.level_index == 1:  # Lower levels do not count the taken rows.
                 raise self.broken(f"the restore lost the rows {sorted(missing)}, and health does not say so")
 
 
 class NoFalseAlarm(Property):
-    """The log records a disagreement only after one side has lost something, and none of those halts the cluster."""
+    """The log records a disagreement only after one side has lost something, and halts only on the wrong disks."""
 
     name = "no false alarm"
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
-        if any(entry.kind == EntryKind.CLUSTER for entry in entries):
+        if not self.ledger.went_back and any(entry.kind == EntryKind.CLUSTER for entry in entries):
             database = self.ledger.world.database
             expected = database and (database.restored or (self.ledger.incarnation > 1 and not database.keep_ns))
             for each in node.node.sources.records.disagreements():

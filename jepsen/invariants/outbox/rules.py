@@ -11,14 +11,17 @@ from typing import NamedTuple
 
 from ....base.token import FencingToken
 from ....outbox.state.codec import (
+    Abandon,
     Activation,
     Cancel,
     Command,
     Discard,
     Dispatch,
     Expiry,
+    Losses,
     Outcome,
     OutcomeRow,
+    Redo,
     Redrive,
     Resolve,
     Retry,
@@ -26,6 +29,7 @@ from ....outbox.state.codec import (
     decode,
 )
 from ....outbox.state.command_state import CommandState
+from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.operation_id import time_in_id_ns
 from ....outbox.state.record import FINAL, CommandRecord
 from ....outbox.state.transitions import AttemptVerdict, Finding
@@ -74,6 +78,11 @@ class RuleState(NamedTuple):
     maybe_applied: bool = False
     unwanted: bool = False
     """Cancellation was requested."""
+
+    def requeued(self, entry: Entry) -> RuleState:
+        return self._replace(
+            state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
+        )
 
     def all_attempts_settled(self, entry: Entry, *, fenced: bool, level: int) -> bool:
         """Whether it is certain that no attempt so far has applied the command or still can. At a fenced resource, an
@@ -124,6 +133,7 @@ class OutboxRules(Property):
             _is_outdated(made.operation_id, replay) or (made.unless_cancelled and unwanted)
         )
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
+        repaired = {index for index, (each, _) in touched.items() if _is_repaired_by(made, each, replay)}
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
@@ -139,6 +149,8 @@ class OutboxRules(Property):
             self._submitted(entry, made, touched, replay)
         elif isinstance(made, Retry):
             self._retried(entry, made, touched, due)
+        elif isinstance(made, Redo | Abandon):
+            self._repaired(entry, made, touched, repaired, replay)
         elif touched:
             self._operator_request(entry, made, touched, replay)
 
@@ -258,14 +270,21 @@ class OutboxRules(Property):
 
     def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool, refused: bool) -> None:
         for known, was in touched.values():
-            then = was._replace(
-                state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
-            )
             # Reading a command from the archive gives a copy, which may be out of date. Look up the command's current
             # record.
             operation = replay.machine.commands.get(known.operation_id) or known
             allowed = not refused and (revived or was.state is CommandState.DEAD)
-            self._expect(entry, operation, was, then if allowed else was)
+            self._expect(entry, operation, was, was.requeued(entry) if allowed else was)
+
+    def _repaired(self, entry: Entry, made: Redo | Abandon, touched: Touched, lost: set[int], replay: Replay) -> None:
+        """A redo requeues the commands whose effects are lost. An abandonment cancels those whose rows are lost."""
+        for index, (known, was) in touched.items():
+            operation, then = replay.machine.commands.get(known.operation_id) or known, was
+            if isinstance(made, Redo):
+                then = was.requeued(entry)._replace(result=b"") if was.state is CommandState.SUCCEEDED else was
+            elif _is_current(entry, made.token, _active_token(replay, made.resource)):
+                then = _after_cancel(replay, entry, Cancel(known.operation_id, made.token, False, ""), operation, was)
+            self._expect(entry, operation, was, then if index in lost else was)
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
         """Check an entry that cancels, discards, resolves or expires commands. Also checks the entry that flags
@@ -347,6 +366,13 @@ def _is_outdated(operation_id: str, replay: Replay) -> bool:
     return not failed or _is_outdated(newer_id, replay)
 
 
+def _is_repaired_by(made: object, operation: CommandRecord, replay: Replay) -> bool:
+    losses, name = replay.machine.losses, operation.operation_id
+    if isinstance(made, Redo):
+        return losses.status(Lost.EFFECT, name) in (LossStatus.OPEN, LossStatus.ACCEPTED)
+    return isinstance(made, Abandon) and losses.status(Lost.ROW, name) is LossStatus.OPEN
+
+
 def _is_over(entry: Entry, operation: CommandRecord) -> bool:
     return 0 < operation.deadline_ns <= entry.time_ns
 
@@ -423,6 +449,8 @@ def _touched(replay: Replay, made: object) -> Iterable[CommandRecord]:
         indexes = made.indexes if isinstance(made, Expiry | Uncertain) else [row.index for row in made.rows]
         named = [machine.by_index.get(index) for index in indexes]
         return [each for each in named if each is not None and each.resource == made.resource]
+    if isinstance(made, Losses | Redo | Abandon):
+        return [each for each in map(machine.commands.get, made.ids) if each is not None]
     if isinstance(made, Activation):
         return list(machine.pending.get(made.resource, {}).values())
     return []

@@ -19,12 +19,14 @@ from ....outbox.dispatch.calls.batch import attempt_of
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus
 from ....outbox.state.command_state import CommandState
+from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.record import AT_REST, CommandRecord
 from ....outbox.status import HealthState
-from ....raft.core.level import SUPPORTED_LEVEL
+from ....raft.node.apply.counterparts import STAMPS_LEVEL
 from ...sim.resource import OutsideResource, ResourceCall, ResourceSpec
 from ..ledger import Ledger
 from ..property import Property
+from .rows import reports_disagreement
 
 if TYPE_CHECKING:
     from ...sim.effects import ResourceClient
@@ -65,6 +67,8 @@ class BoundedWait(Property):
         leader = world.leader()
         if leader is None or not _is_idle(leader):
             return
+        if self.ledger.went_back and world.incarnation == 1 and reports_disagreement(world):
+            return  # On the wrong disks, work may wait for the operator.
         if self._term != (term := (world.incarnation, leader.raft.current_term)):
             self._term, self._rows, self._commands = term, {}, {name: {} for name in world.resources}
         for name, resource in world.resources.items():
@@ -75,7 +79,7 @@ class BoundedWait(Property):
                 for command in commands:
                     if command.not_before_ns and world.database and world.database.failing:
                         continue  # A scheduled command waits until the table has been read for cancellations.
-                    if _waits_to_run_apart(leader, command):
+                    if _waits_to_run_apart(leader, command) or _has_lost_its_row(leader, command):
                         continue
                     if resource.inner.would_apply(attempt_of(command, command.attempt + 1, 0)):
                         self._count(waits, command.operation_id, COMMAND_WAIT_NS, f"would succeed at {name}")
@@ -227,6 +231,10 @@ def _waits_to_run_apart(leader: SimNode, command: CommandRecord) -> bool:
     )
 
 
+def _has_lost_its_row(leader: SimNode, command: CommandRecord) -> bool:
+    return leader.machine.losses.status(Lost.ROW, command.operation_id) is LossStatus.OPEN
+
+
 def _is_idle(leader: SimNode) -> bool:
     """Whether the leader may act, and waits for neither its log nor a thread of its own."""
     tenure = leader.effects.acting
@@ -246,7 +254,7 @@ def _could_call(leader: SimNode, spec: ResourceSpec) -> bool:
         and client.under_way < (spec.dispatch.concurrency or spec.concurrency)
         and spec.name not in leader.applier.cluster.pauses
         and spec.name not in leader.effects.replacements.waiting
-        and (leader.directory.incarnation == 1 or leader.levels.level == SUPPORTED_LEVEL)
+        and (leader.directory.incarnation == 1 or leader.levels.level >= STAMPS_LEVEL)
         and leader.effects.status()[spec.name].activation == "active"
     )
 

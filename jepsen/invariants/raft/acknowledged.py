@@ -1,5 +1,5 @@
 """An acknowledged entry is in every later leader's log, and eventually on every node. A reported outcome never changes,
-unless a failed command is redriven (docs/lifecycle.md).
+unless a failed command is redriven or a lost effect is redone (docs/lifecycle.md).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import FINAL
 from ....raft.core.entry import EntryKind
 from ...sim.users.jobs import Invocation, Kind, Reply
-from ..ledger import Ledger
+from ..ledger import Ledger, as_requested
 from ..observed import Leadership, ObservedNode
 from ..property import Property
 
@@ -50,19 +50,18 @@ class Acknowledged(Property):
         if known.data != promise.data:
             raise self.broken(f"{_text(promise)} and {_text(known)} conflict at one index")
         if job.kind is Kind.SUBMIT and answer.status == AnswerStatus.DONE and answer.state in FINAL:
-            if job.name in self.ledger.redriven and self._is_failure(self._outcomes.get(job.name)):
+            if job.name in self._outcomes and self._may_change(self._outcomes[job.name]):
                 del self._outcomes[job.name]
-            if job.name in self.ledger.redriven and self._is_failure(promise):
-                # The command may have been redriven since it failed, so its outcome may change. ``TrueAnswers`` checks
-                # that the reported failure was true at the time.
-                return
+            if self._may_change(promise):
+                return  # ``TrueAnswers`` checks that the reported outcome was true at the time.
             before = self._outcomes.setdefault(job.name, promise)
             if (before.answer.state, before.answer.result) != (answer.state, answer.result):
                 raise self.broken(f"{_text(promise)}, and before that {_text(before)}")
 
-    @staticmethod
-    def _is_failure(promise: Promise | None) -> bool:
-        return promise is not None and promise.answer.state == CommandState.FAILED
+    def _may_change(self, promise: Promise) -> bool:
+        if promise.answer.state == CommandState.SUCCEEDED:
+            return promise.what in self.ledger.redone
+        return promise.answer.state == CommandState.FAILED and promise.what in self.ledger.redriven
 
     def _check_committed(self, promise: Promise) -> None:
         ledger, answer = self.ledger, promise.answer
@@ -71,7 +70,7 @@ class Acknowledged(Property):
         entry = ledger.entry(answer.index)
         if entry is None:
             raise self.broken(f"{_text(promise)}; the commit index is {ledger.last_index}")
-        if (entry.kind, entry.data) != (promise.kind, promise.data) or answer.term not in (0, entry.term):
+        if (entry.kind, as_requested(entry)) != (promise.kind, promise.data) or answer.term not in (0, entry.term):
             raise self.broken(f"{_text(promise)}; committed there is {entry}")
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
@@ -89,7 +88,7 @@ class Acknowledged(Property):
         if index <= max(node.asked.previous_index, self.ledger.base):
             return False  # A snapshot covers the entry. Another property checks the snapshot's state.
         held = node.asked.slice(index, index)
-        return not held or held[0].data != promise.data
+        return not held or as_requested(held[0]) != promise.data
 
     def finished(self) -> None:
         replay = self.ledger.reference.at_end()
@@ -102,7 +101,7 @@ class Acknowledged(Property):
             operation = replay.machine.commands.get(operation_id)
             if operation is None and replay.machine.forgotten:
                 continue  # The cluster has forgotten the command. Another property checks that retention allowed this.
-            if operation_id in self.ledger.redriven and self._is_failure(promise):
+            if self._may_change(promise):
                 continue
             if operation is None or (operation.state, operation.result) != (
                 promise.answer.state,

@@ -103,7 +103,9 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
         _require(database.operation_ids() == rows, "a log that lacks unfinished commands took rows")
         _require(not sent, f"a log that lacks unfinished commands sent {sent}")
     else:
-        database.connection.deserialize(saved)  # The other log was free to work, and the run does not follow it.
+        database.connection.deserialize(
+            saved.contents
+        )  # The other log was free to work, and the run does not follow it.
     world.run_for(second.now_ns)
 
 

@@ -27,8 +27,8 @@ MUTANTS = (
     _mutant(
         "a redriven command is queued twice",
         DispatchQueue.__init__,
-        "= OrderedDict()",
-        f"= {_LIST_FOR_ORDERED_SET}",
+        "str, None] = OrderedDict()",
+        f"str, None] = {_LIST_FOR_ORDERED_SET}",
     ),
     _mutant(
         "a restored naked command is executed again",

@@ -113,7 +113,9 @@ MUTANTS = (
         "(old and old.executing) or (session and (session.claiming or not session.dispatcher.idle))",
         "False",
     ),
-    _mutant("a retry never becomes due", Dispatcher.pump, "queue.wake(cluster_now, self._context.cleared_ns)", "pass"),
+    _mutant(
+        "a retry never becomes due", Dispatcher.pump, "queue.wake(cluster_now, self._context.gate.cleared_ns)", "pass"
+    ),
     _mutant(
         "an overwritten proposal is reported as committed",
         Waiters._decide,

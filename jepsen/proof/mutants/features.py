@@ -55,7 +55,7 @@ MUTANTS = (
     _mutant(
         "a scheduled command does not wait for the read of cancellations",
         Dispatcher.pump,
-        "queue.wake(cluster_now, self._context.cleared_ns)",
+        "queue.wake(cluster_now, self._context.gate.cleared_ns)",
         "queue.wake(cluster_now)",
     ),
     _mutant(

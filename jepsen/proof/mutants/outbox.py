@@ -58,7 +58,7 @@ MUTANTS = (
     ),
     _mutant(
         "a redriven command keeps its old lane position",
-        operator_requests.apply_redrive,
+        operator_requests.run_again,
         "command.lane_position = entry.index",
         "pass",
     ),

@@ -1,10 +1,9 @@
-"""Bugs that show only after the log or a source has gone back in time."""
+"""Bugs that show only after the log or a database has gone back in time."""
 
 from __future__ import annotations
 
-from ....runtime.sources.agreement import comparison
-from ....runtime.sources.agreement.guard import DispatchGuard
-from ....runtime.sources.agreement.records import Records
+from ....runtime.sources.agreement import comparison, stamps, step
+from ....runtime.sources.agreement.exchange import Exchange
 from ....runtime.sources.kept import KeptRows
 from .mutant import mutants_of
 
@@ -12,14 +11,24 @@ _mutant = mutants_of("outbox")
 
 
 MUTANTS = (
-    _mutant("a log that lacks unfinished commands goes on", Records.halt, "if each.halts:", "if False:"),
-    _mutant("the first leader does not wait for its sources", DispatchGuard.hold, "return MOMENTARY", "return None"),
-    _mutant("an older log is not noticed", comparison.compare, "stamp.serial > record.issued", "False"),
-    _mutant("a current log is taken for an older one", comparison.compare, "> record.issued", ">= record.issued"),
-    _mutant("a restored source is not noticed", comparison.compare, "stamp.serial < record.confirmed", "False"),
-    _mutant("a row of a restored source is taken for a repeat", Records.refusal, "if known and", "if False and"),
-    _mutant("a restore does not report the rows that it lost", comparison.compare, "if missing else", "if False else"),
+    _mutant(
+        "a stamp is handed out before it is committed",
+        Exchange._issue,
+        "await self._records.decide(self._tenure, wanted,",
+        "actions = step(self._records.state(), wanted); self._records.write(self._tenure, actions,",
+    ),
+    _mutant("a stamp is confirmed before it is stored", stamps.issue, "min(record.confirmed, stored.serial)", "serial"),
+    # An older log
+    _mutant("a log that lacks unfinished commands goes on", comparison.halt, "if each.halts", "if False"),
+    _mutant("the first leader does not wait for its sources", step._dispatch_wanted, "event.patient", "False"),
+    _mutant("an older log is not noticed", comparison._is_ahead, "stamp.serial > record.issued", "False"),
+    _mutant("a current log is taken for an older one", comparison._is_ahead, "> record.issued", ">= record.issued"),
+    # A restored log
+    _mutant("a restore does not report the rows that it lost", comparison._disagreement, "if missing ", "if False "),
     _mutant("kept rows are not entered", KeptRows._enter, "*commands.values(), ", ""),
     _mutant("kept rows count as never sent", KeptRows._enter, "self._tenure.mark_unrecorded(", "len("),
     _mutant("kept cancellations are not repeated", KeptRows.read, "cancels[name] = kept", "pass"),
+    # An older database
+    _mutant("a restored source is not noticed", comparison._has_gone_back, "stamp.serial < record.confirmed", "False"),
+    _mutant("a row of a restored source is taken for a repeat", step._known_row_read, "if name in", "if None in"),
 )

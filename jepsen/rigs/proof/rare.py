@@ -41,9 +41,9 @@ def _features(kinds: str, faults: int = 2, **settings: int | str) -> Focus:
     return Focus(kinds, {"resources": "ledger", "on_dead": "continue", **usual, **settings}, faults=faults)
 
 
-_WRONG_DISKS = _features("cluster.wrong-disks", 1, level=5)
-_OLDER_SOURCE = _features("source.restore", 1, level=5)
-_KEPT = _features("clients.rows cluster.restore", 3, level=5, keep_rows=1, resources="naked")
+_WRONG_DISKS = _features("cluster.wrong-disks", 1, level=6)
+_OLDER_SOURCE = _features("source.restore", 1, level=6)
+_KEPT = _features("clients.rows cluster.restore", 3, level=6, keep_rows=1, resources="naked")
 
 RARE = {
     "votes in a joint configuration are counted among the new voters only": Focus(
@@ -152,6 +152,8 @@ RARE = {
     "the newest follow-up goes first": _ENDINGS,
     "waiting follow-ups are not in a snapshot": _RESTARTS,
     # A log or a source that goes back in time
+    "a stamp is handed out before it is committed": _features("clients.rows", level=6, **_SLOW_LINKS),
+    "a stamp is confirmed before it is stored": _features("clients.rows", level=6),
     "a log that lacks unfinished commands goes on": _WRONG_DISKS,
     "the first leader does not wait for its sources": _features(
         "cluster.wrong-disks operator.backlog", 20, level=5, resources="keyed"

@@ -50,7 +50,11 @@ def test_command_reported_as_not_applied_may_take_effect_later_only_if_it_was_re
             say(it, name, state)
         it.ledger.redriven |= {"redriven", "cancelled"}
         it.tell(TrueAnswers, effect(it, "redriven", redriven_at))
-        for call in (effect(it, "redriven"), effect(it, "not redriven", redriven_at), effect(it, "cancelled", redriven_at)):
+        for call in (
+            effect(it, "redriven"),
+            effect(it, "not redriven", redriven_at),
+            effect(it, "cancelled", redriven_at),
+        ):
             with it.breaks(TrueAnswers, "and then it took effect"):
                 it.tell(TrueAnswers, call)
 
