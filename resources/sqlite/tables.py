@@ -97,14 +97,18 @@ RELEASE = (
 READ_OPERATION = "SELECT operation_id, digest, result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 READ_OPERATIONS = """SELECT operation_id, digest, result FROM fencepost_operations
     WHERE operation_id IN (SELECT value FROM json_each(?)) AND resource = ?"""
-HAS_TABLES = "SELECT 1 FROM sqlite_master WHERE name = 'fencepost_operations'"
+HAS_TABLES = "SELECT 1 FROM sqlite_master WHERE name = 'fencepost_operations_by_id'"
 FIND_MISSING = """SELECT cluster, incarnation, term, number, unfinished, 0 AS lane_incarnation, 0 AS lane_index
     FROM (SELECT 1) LEFT JOIN fencepost_fence ON resource = ? LEFT JOIN (
         SELECT wanted.key AS number, length(digest) > 0 AS unfinished FROM json_each(?) AS wanted
-            LEFT JOIN fencepost_operations ON operation_id = wanted.value AND resource = ?
+            LEFT JOIN fencepost_operations INDEXED BY fencepost_operations_by_id
+                ON operation_id = wanted.value AND resource = ?
         WHERE ifnull(length(result), 0) = 0
     ) ON 1"""
-"""See ``common/sql/successes.py``. A record without a digest only rules attempts out."""
+"""See ``common/sql/successes.py``. A record without a digest only rules attempts out.
+
+The index is named, because statistics from a time when the ledger was small would cause one scan for each success.
+"""
 INSERT_OPERATIONS = """INSERT INTO fencepost_operations (
         resource, incarnation, term, holder, applied_ns, operation_id, digest, effect, lane, log_index, attempt, result
     ) VALUES"""

@@ -62,6 +62,8 @@ def replicate(old, new):
     new.query(f"CREATE SUBSCRIPTION move CONNECTION '{old.url}' PUBLICATION move")
     copying = "SELECT 1 FROM pg_subscription_rel WHERE srsubstate NOT IN ('r', 's')"
     eventually(lambda: not new.query(copying), within_s=60, what="the copy")
+    lagging = "SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn < pg_current_wal_lsn()"
+    eventually(lambda: not old.query(lagging), within_s=60, what="the last changes")
     new.query("DROP SUBSCRIPTION move")
 
 

@@ -9,6 +9,7 @@ from fencepost import ResourceUnavailable, StaleLeader
 from fencepost.base.token import FencingToken
 from fencepost.outbox.capabilities import Success
 from fencepost.outbox.resource import AttemptStatus
+from fencepost.resources.sqlite.tables import FIND_MISSING
 from fencepost.runtime.application.worker.calls import CallHandler
 
 from ....servers.postgres import login_role, read_only
@@ -65,6 +66,13 @@ async def test_a_missing_record_counts_as_lost_only_if_nothing_else_explains_it(
     resource = await apply(await place(bank), "ab", NEW)
     alter(bank, "DELETE FROM fencepost_operations WHERE operation_id = 'b'", change)
     assert await found(resource, "ab") == answers
+
+
+async def test_sqlite_uses_the_index_even_with_the_statistics_of_a_small_ledger(bank):
+    await apply(await in_node(bank), "a")
+    bank.query("ANALYZE")
+    plan = bank.query("EXPLAIN QUERY PLAN " + FIND_MISSING.replace("?", "'[]'"))
+    assert [step.split()[0] for *_, step in plan if "fencepost_operations" in step] == ["SEARCH"]
 
 
 @both
