@@ -186,6 +186,7 @@ class Dispatcher:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now, self._context.gate.cleared_ns)
+        queue.set_latest_time(self._proposer.latest_time_ns())
         if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
@@ -241,7 +242,7 @@ class Dispatcher:
 
     def _start(self, commands: list[CommandRecord]) -> Batch:
         machine, term = self._context.machine, self._authority.token.term
-        batch, now_ns = Batch(commands, []), self._cluster_time_ns()
+        batch, now_ns = Batch(commands, []), self._proposer.latest_time_ns()
         rows: list[Any] = []  # Plain tuples are encoded like named ones, and are faster to make.
         for each in commands:
             age_ns = 0
@@ -275,7 +276,7 @@ class Dispatcher:
                 given_up[position] = self._why_not_repeated(each, batch.doubts[each.index])
         # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
         # not attempted completes the cancellation.
-        if any(given_up) or any(map(_CANCEL_NS, batch.commands)):
+        if any(given_up) or any(map(_CANCEL_NS, batch.commands)) or self._has_missed_deadline(batch):
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
             return
@@ -312,11 +313,18 @@ class Dispatcher:
         begun_ns = self._managed.measures.begun(batch.attempts)
         self._context.runtime.run(execute, completed)
 
+    def _has_missed_deadline(self, batch: Batch) -> bool:
+        """Whether a deadline has passed while the batch waited for its dispatch entry."""
+        if batch.before_commit:
+            return False
+        latest_ns = self._proposer.latest_time_ns()
+        return any(0 < each.deadline_ns <= latest_ns for each in batch.commands)
+
     def _age_ns(self, command: CommandRecord) -> int:
         """An upper bound on the time since the command's first attempt, given that clocks may disagree. Never 0."""
         inherited = command.term != self._authority.token.term
         latest_ns = self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
-        return max(latest_ns - began_ns(command), 1)
+        return max(max(latest_ns, self._proposer.latest_time_ns()) - began_ns(command), 1)
 
     def _why_not_repeated(self, command: CommandRecord, doubt: Doubt) -> str:
         """Why a command that may have been applied must not be repeated. Empty if a repeat is safe."""

@@ -38,6 +38,9 @@ class NodeLoop(Protocol):
     def cluster_time_ns(self) -> int:
         """The current cluster time. Every deadline in the log refers to it."""
 
+    def latest_time_ns(self) -> int:
+        """Cluster time, or this node's clock if that is later and no majority of clocks contradicts it."""
+
     def knows_time(self) -> bool:
         """Whether this leader has read the wall clocks of a majority of nodes. Until then its proposals
         are held back.

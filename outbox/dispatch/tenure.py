@@ -157,6 +157,11 @@ class Tenure:
         assert self._unrecorded is not None
         self._unrecorded.mark_late(commands)
 
+    def earlier_incarnation_reached(self, time_ns: int) -> None:
+        """See :meth:`UnrecordedAttempts.reached`."""
+        assert self._unrecorded is not None
+        self._unrecorded.reached(time_ns)
+
     def _activate(self, session: ResourceSession) -> Scan:
         """Fill the resource's queue and activate the resource. Starts when its activation entry is applied."""
         if session.filling:

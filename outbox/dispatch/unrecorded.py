@@ -12,7 +12,7 @@ an unknown outcome. Three kinds of command cannot be dispatched, and so are mark
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import partial
 from itertools import chain, groupby
@@ -30,6 +30,7 @@ from ..state.record import AT_REST, CommandRecord
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
 from .context import EffectsContext
+from .policy import began_ns
 from .proposing import propose
 from .scans import Scan, in_slices
 
@@ -56,8 +57,15 @@ class UnrecordedAttempts:
         self._released = released
         self._held: dict[int, CommandRecord] = {}
         """The commands that can be marked as possibly applied only once the cluster has feature level 3, by index."""
-        loop = context.node_loop
-        self._start = incarnation_start(context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns())
+        self._start = incarnation_start(context.machine, *token, self._now_ns())
+        self._reached_ns = 0
+        """The latest time that the earlier incarnation is known to have reached, from the stamps of its sources."""
+        self._read_back: set[int] = set()
+        """The indexes of the commands that were passed to :meth:`mark_late`."""
+
+    def _now_ns(self) -> int:
+        loop = self._context.node_loop
+        return loop.cluster_time_ns() + loop.time_uncertainty_ns()
 
     def scan(self) -> Scan:
         """Mark the commands that an earlier incarnation may have executed. Pass others with a deadline
@@ -80,13 +88,45 @@ class UnrecordedAttempts:
 
     def mark_late(self, commands: list[CommandRecord]) -> None:
         """Mark those of these commands that have been due, although this incarnation has submitted them."""
-        now_ns = self._context.node_loop.cluster_time_ns() + self._context.node_loop.time_uncertainty_ns()
-        unmarked = (each for each in commands if each.state not in AT_REST and not each.maybe_applied)
-        due = sorted((each for each in unmarked if each.not_before_ns <= now_ns), key=_resource)
-        for name, group in groupby(due, _resource):
-            # They have new positions, so a resource that deduplicates by position would not recognise them.
-            managed = self._context.resources.get(name)
-            self._mark(list(group), in_doubt=bool(managed and capabilities(managed.resource).dedupes_by_position))
+        self._read_back.update(each.index for each in commands)
+        self._mark_due(commands)
+
+    def reached(self, time_ns: int) -> None:
+        """Take into account that the earlier incarnation ran until ``time_ns``, even if the clocks are behind that.
+
+        Cluster time does not move, because a stamp may stem from a wrong clock.
+        """
+        if time_ns > max(self._reached_ns, self._now_ns()):
+            self._reached_ns = time_ns
+            _LOG.warning("clocks_behind_source", next_step="synchronise the clocks (NTP)")
+            pending = chain(*map(dict.values, self._context.machine.pending.values()))
+            self._mark_due([each for each in pending if each.term < self._start.term or each.index in self._read_back])
+
+    def _mark_due(self, commands: list[CommandRecord]) -> None:
+        now_ns = max(self._now_ns(), self._reached_ns)
+        due = [each for each in commands if each.state not in AT_REST and each.not_before_ns <= now_ns]
+        groups = defaultdict[tuple[str, bool], list[CommandRecord]](list)
+        for each in due:
+            if self._is_too_late(each):
+                groups[each.resource, True].append(each)
+            elif not each.maybe_applied:
+                groups[each.resource, self._has_lost_its_position(each)].append(each)
+        for (_, in_doubt), group in groups.items():
+            self._mark(group, in_doubt=in_doubt)
+
+    def _has_lost_its_position(self, command: CommandRecord) -> bool:
+        """A kept row gets a new lane position, so a resource that deduplicates by position would not recognise it."""
+        managed = self._context.resources.get(command.resource)
+        return bool(managed and command.index in self._read_back and capabilities(managed.resource).dedupes_by_position)
+
+    def _is_too_late(self, command: CommandRecord) -> bool:
+        """Whether the stamps show that the command's deadline or horizon has passed by the time that it can start."""
+        if not self._reached_ns or not (managed := self._context.resources.get(command.resource)):
+            return False
+        start_ns = self._reached_ns + max(command.not_before_ns - self._now_ns(), 0)
+        age_ns = start_ns - min(began_ns(command), command.not_before_ns or start_ns)
+        horizons = managed.definition.dispatch.horizon_ns, capabilities(managed.resource).retry_horizon_ns
+        return 0 < command.deadline_ns <= start_ns or any(0 < each < age_ns for each in horizons)
 
     def pump(self) -> None:
         if self._held and self._context.machine.level >= 3:

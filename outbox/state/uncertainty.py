@@ -127,7 +127,11 @@ def _may_have_been_redriven(command: CommandRecord, start: IncarnationStart) -> 
     if command.state is CommandState.DEAD:
         # Only the mark after a restore leaves a dead letter dead.
         return command.rows[-2].state == CommandState.DEAD
-    return command.token is not None and command.token.incarnation < start.incarnation and may_be_revived(command)
+    if command.token is None or not may_be_revived(command):
+        return False
+    # A failure that a source has kept is recorded again with the new token, but before the first activation.
+    was_kept = command.rows[-1].time_ns <= start.time_ns and any(row.note == UNRECORDED for row in command.rows)
+    return was_kept or command.token.incarnation < start.incarnation
 
 
 def predates_guarantee(state: OutboxState, command: CommandRecord) -> bool:

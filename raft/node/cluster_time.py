@@ -9,7 +9,8 @@ always hold:
   deadline and make the cluster forget operation ids, so that a client's retry would be executed twice.
 
 Cluster time can therefore lag behind real time while the clocks disagree. ``uncertainty_ns`` bounds that lag for code
-that must assume the later time, such as the check of a horizon.
+that must assume the later time, such as the check of a horizon. Cluster time also lags after a machine was suspended,
+because the monotonic clock has stood still. ``latest_ns`` covers that. It may hold commands back, but enters no entry.
 
 Clocks are kept as offsets from the local monotonic clock, so reading cluster time costs one addition.
 """
@@ -51,6 +52,8 @@ Stopping cluster time altogether would stall retries.
 class _Reading(NamedTuple):
     taken_at: int
     offset: int | None
+    own_offset: int
+    """The offset of the local wall clock when the peer was asked."""
 
 
 class _Survey(NamedTuple):
@@ -76,6 +79,11 @@ class ClusterTime:
         self._offset = self._own_offset()
         self._floor_ns = 0
         self._polled_at = clock.monotonic_ns()
+        self._polled_offset = self._offset
+        self._own_lead_ns = 0
+        """How far the local wall clock was ahead of a majority's clocks when those were last read."""
+        self._lagging_polls = 0
+        """How many consecutive polls have found cluster time far behind :meth:`latest_ns`."""
         self._skewed: list[str] = []
         self._ahead = False
         self.poll_at = 0
@@ -92,11 +100,18 @@ class ClusterTime:
         """Cluster time on a leader, nanoseconds since the Unix epoch. Never decreases within a term."""
         return max(self._clock.monotonic_ns() + self._offset, self._floor_ns)
 
+    def latest_ns(self) -> int:
+        """The later of cluster time and the local wall clock, less the lead that a majority has shown that clock to have.
+
+        A jump of the local clock counts until the peers have answered again, because their clocks may have jumped too.
+        """
+        return max(self.now_ns(), self._clock.time_ns() - self._own_lead_ns)
+
     def role_changed(self, role: Role) -> None:
         if role is Role.LEADER:
             self._floor_ns = self._raft.log.last_time_ns
             self._offset = self._floor_ns - self._clock.monotonic_ns()
-            self.known = False
+            self.known, self._lagging_polls = False, 0
             self._advance()
         # Poll the peers' clocks at once. A candidate then gets the readings together with its votes, so they do not
         # delay the failover.
@@ -110,6 +125,9 @@ class ClusterTime:
                 self._floor_ns = self.now_ns()
                 self._offset -= min(now - self._polled_at, 2 * POLL_NS) // SLEW
         self._advance()
+        self._polled_offset, self._own_lead_ns = self._own_offset(), self._measure_own_lead()
+        lags = self.known and self.latest_ns() - self.now_ns() > SKEW_MAX_NS
+        self._lagging_polls = self._lagging_polls + 1 if lags else 0
         leader_interval = POLL_NS if self.known else raft.options.heartbeat_interval
         self._polled_at, self.poll_at = now, now + (leader_interval if raft.role is Role.LEADER else FOLLOWER_POLL_NS)
         for peer in raft.peers:
@@ -126,7 +144,8 @@ class ClusterTime:
             # The peer read its clock at some point of the round trip. Take the point that agrees best with
             # the local clock, so that delay is never mistaken for skew.
             offset = min(max(self._own_offset(), message.time_ns - now), message.time_ns - message.sent_at)
-        self._readings[source] = _Reading(now, offset)
+        self._readings[source] = _Reading(now, offset, self._polled_offset)
+        self._own_lead_ns = self._measure_own_lead()
         self._advance()
 
     def status(self) -> Clocks:
@@ -144,7 +163,7 @@ class ClusterTime:
         )
 
     def error_ns(self) -> int:
-        """On a leader, how far cluster time is ahead of the clocks, or (negative) behind the only one.
+        """On a leader, how far cluster time is ahead of the clocks, or (negative) behind :meth:`latest_ns`.
 
         It is 0 if the difference is small, or if the next poll will correct it.
         """
@@ -153,7 +172,18 @@ class ClusterTime:
             return 0
         offset = self.now_ns() - self._clock.monotonic_ns()
         error_ns = offset - survey.high
-        return error_ns if error_ns > SKEW_MAX_NS or (survey.clocks == 1 and error_ns < -SKEW_MAX_NS) else 0
+        if error_ns > SKEW_MAX_NS:
+            return error_ns
+        lag_ns, is_lasting = self.latest_ns() - self.now_ns(), survey.clocks == 1 or self._lagging_polls > 1
+        return -lag_ns if is_lasting and lag_ns > SKEW_MAX_NS else 0
+
+    def _measure_own_lead(self) -> int:
+        """A reading of any age counts here, so that the failure of a peer does not make a wrong clock credible."""
+        configuration = self._raft.configuration
+        leads = {name: own - offset for name, (_, offset, own) in self._readings.items() if offset is not None}
+        if not configuration.voters:
+            return 0
+        return max(quorum_value(configuration, dict.fromkeys(configuration.members, 0) | leads), 0)
 
     def _own_offset(self) -> int:
         return self._clock.time_ns() - self._clock.monotonic_ns()

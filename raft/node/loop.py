@@ -112,6 +112,9 @@ class RaftLoop:
         """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
         return self.cluster_time.now_ns()
 
+    def latest_time_ns(self) -> int:
+        return self.cluster_time.latest_ns()
+
     def knows_time(self) -> bool:
         return self.cluster_time.known
 

@@ -78,7 +78,7 @@ class Batch:
 
 
 def attempt_of(command: CommandRecord, number: int, age_ns: int = 0, now_ns: int = 0) -> Attempt:
-    """Given the cluster time ``now_ns``, the attempt carries its command's deadline."""
+    """Given the time ``now_ns``, the attempt carries its command's deadline."""
     fields = (
         command.operation_id,
         command.lane_position,

@@ -66,6 +66,9 @@ class DispatchQueue:
         self._dead_blocks = dead_blocks
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
+        self._latest_ns = 0
+        self._overdue: list[tuple[int, int, CommandRecord | str]] = []
+        """A heap of (deadline, tie-breaker, command or lane), for the deadlines that only ``_latest_ns`` has passed."""
         self._ready: OrderedDict[CommandRecord | str, None] = OrderedDict()
         """The main line. It holds what can start now, in order: commands that have no lane, and the names of lanes
         whose first command is ready.
@@ -324,13 +327,16 @@ class DispatchQueue:
                 if self._may_start(item):
                     batch.append(item)
                     room -= len(item.payload)
+                else:
+                    self._set_aside_if_overdue(item)
                 continue
             lane = self._lanes.get(item)
             if lane is None or item in self._busy or item in self._blocked_lanes:
                 continue  # The lane has changed since it was queued.
             if not self._may_start(lane[0]) or item in self._dead:
                 # The lane's first command can no longer start, so decide again whether the lane waits or is blocked.
-                self._enter_lane(item)
+                if not self._set_aside_if_overdue(item):
+                    self._enter_lane(item)
                 continue
             self._busy.add(item)
             batch.append(lane.popleft())
@@ -392,7 +398,25 @@ class DispatchQueue:
 
     def _may_start(self, command: CommandRecord) -> bool:
         is_due = command.next_try_ns <= self._now_ns and command.not_before_ns <= self._cleared_ns
-        return is_due and self.startable(command)
+        return is_due and self.startable(command) and not 0 < command.deadline_ns <= self._latest_ns
+
+    def _set_aside_if_overdue(self, item: CommandRecord | str) -> bool:
+        head = self._head(item)
+        if head is None or not self._now_ns < head.deadline_ns <= self._latest_ns or not self.startable(head):
+            return False
+        self._waited += 1
+        heapq.heappush(self._overdue, (head.deadline_ns, self._waited, item))
+        return True
+
+    def set_latest_time(self, latest_ns: int) -> None:
+        """Start no command whose deadline has passed at this time, which may be ahead of cluster time.
+
+        Such a command waits until cluster time expires it, or until this time goes back because a clock was wrong.
+        """
+        while self._overdue and (latest_ns < self._latest_ns or self._overdue[0][0] <= self._now_ns):
+            if (item := heapq.heappop(self._overdue)[2]) not in self._taken:
+                self._ready[item] = None
+        self._latest_ns = latest_ns
 
     def awaits_clearance(self, command: CommandRecord) -> bool:
         return self._cleared_ns < command.not_before_ns <= self._now_ns
@@ -462,7 +486,7 @@ class DispatchQueue:
 
     @property
     def is_empty(self) -> bool:
-        return not self._ready and not self._waiting and not self._scheduled and not self.side_lines
+        return not (self._ready or self._waiting or self._scheduled or self.side_lines or self._overdue)
 
     @property
     def has_ready(self) -> bool:
