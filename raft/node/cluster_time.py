@@ -101,7 +101,7 @@ class ClusterTime:
         return max(self._clock.monotonic_ns() + self._offset, self._floor_ns)
 
     def latest_ns(self) -> int:
-        """The later of cluster time and the local wall clock, less the lead that a majority has shown that clock to have.
+        """The later of cluster time and the local wall clock, less that clock's known lead over a majority's clocks.
 
         A jump of the local clock counts until the peers have answered again, because their clocks may have jumped too.
         """

@@ -29,6 +29,7 @@ from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
 from .kept import KeptRows
 from .relay import Progress, Relay
+from .restoration import Restoration
 from .submitter import BatchSubmitter
 from .table import Owner, Table, qualified
 
@@ -75,6 +76,7 @@ class SourceCoordinator(LoopObserver):
         """By source, for the current term. They outlast a relay that a reload restarts."""
         self._runtime: LoopRuntime | None = None
         self._tenure: Leadership | None = None
+        self._restoration: Restoration | None = None
         self._reloads_seen = -1
         self._known_effects: set[str] = set()
         self._running: dict[str, tuple[Relay, SourceHealth]] = {}
@@ -101,11 +103,16 @@ class SourceCoordinator(LoopObserver):
         if self._tenure is self._effects.acting:
             for cancellations in self._cancellations.values():
                 cancellations.applied(entries, results)
+            for relay, _ in self._running.values():
+                if relay.exchange.endings.applied(entries, results):
+                    self.runtime.run(relay.wake, _ended)
 
     def before_turn_ends(self, now: int) -> None:
         if not self.sources:
             return
         tenure, reloads = self._effects.acting, self._effects.reloads
+        if tenure is not self._tenure or not self._gate.unread:
+            self._restoration = None
         if tenure is not self._tenure:
             self.stopped()
             self._tenure = tenure
@@ -188,25 +195,26 @@ class SourceCoordinator(LoopObserver):
         )
         if name not in self._cancellations:
             self._cancellations[name] = Cancellations(name, *parts, no_repeat)
-        cancellations = self._cancellations[name]
-        kept = KeptRows(name, *parts, cancellations) if name in self._gate.unread else None
+        cancellations, kept = self._cancellations[name], None
+        if name in self._gate.unread:
+            self._restoration = self._restoration or Restoration(tenure, self._loop, self._machine, self._gate)
+            kept = KeptRows(name, self._restoration, self._loop, self._service, cancellations)
         exchange = Exchange(name, source.keep_ns, records, tenure, self._gate, kept)
         relay = Relay(name, source.connect, owner, self._known_effects, submitter, cancellations, exchange, loop)
         self._running[name] = relay, SourceHealth(name, relay.progress, now_ns(), exchange)
         self.runtime.run(relay.run, _ended)
 
     async def stamp_before_stop(self) -> None:
-        """Bring the sources' stamps up to date, unless a successor is waiting to take over unfinished commands."""
-        if self.records.activity()[0] and not self._loop.is_sole_voter():
-            return
+        """Store the last endings, and new stamps unless a successor is waiting to take over unfinished commands."""
+        stamps = not self.records.activity()[0] or self._loop.is_sole_voter()
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_STAMP_S):
                 for relay, _ in list(self._running.values()):
-                    relay.exchange.hurry = True
+                    relay.exchange.hurry = stamps
                     while (
                         relay.progress.state != "unavailable"
                         and not relay.stop.done()
-                        and not await relay.exchange.is_complete()
+                        and (not await relay.exchange.is_complete() if stamps else relay.exchange.endings.is_behind)
                     ):
                         self.runtime.run(relay.wake, _ended)
                         await asyncio.sleep(LAST_STAMP_S / 100)

@@ -42,11 +42,14 @@ from .table import (
     BATCH_ROWS,
     CANCELS,
     CLAIM,
+    ENDINGS,
     FIRST_ID,
+    KEEP_ENDINGS,
     KEPT_COLUMNS,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
     NOT_DELETED,
+    PRUNE_ENDINGS,
     PRUNED_AT_ONCE,
     READ_OWNER,
     RETRIED,
@@ -187,8 +190,11 @@ _KEPT = f"""SELECT {_ROW}, serial, error FROM (
         UNION ALL {_SELECT_KEPT}, {NOT_DELETED} FROM fencepost_outbox o
             WHERE id = ANY($5::bigint[]) AND (id, {NOT_DELETED}) > (coalesce($6, {_FIRST}), $7) AND {_READY}
     ) AS taken ORDER BY id, serial LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS} ORDER BY id, serial"""
-_PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial < $1 AND serial <= (SELECT max(serial) FROM
-        (SELECT serial FROM fencepost_kept WHERE serial < $1 ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)
+_KEEP_ENDINGS = f"""{KEEP_ENDINGS}
+    HAVING ($3::text, $4::bigint, $5::bigint) = ({READ_OWNER} WHERE id = 1) RETURNING 1"""
+_PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial >= 0 AND serial <= (SELECT max(serial) FROM
+        (SELECT serial FROM fencepost_kept WHERE serial >= 0 AND serial < $1
+            ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)
     RETURNING 1) SELECT count(*) >= {PRUNED_AT_ONCE} FROM pruned"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
@@ -361,9 +367,18 @@ class PostgresTable:
         found = await self._connection.fetch(query, *_skip(Skipped()), since, list(offered), *position)
         return [Kept(Row(*each[:-2]), *each[-2:]) for each in await self._connection.decode(found)]
 
+    async def keep_endings(self, text: str, time_ns: int) -> bool:
+        if not await self._connection.fetch(_KEEP_ENDINGS, time_ns, text, *self._owner):
+            raise TableChanged
+        return True
+
+    async def endings(self, after: int) -> Sequence[Sequence[Any]]:
+        return list(await self._connection.fetch(ENDINGS, after))
+
     async def prune(self, before: int) -> bool:
         [(more,)] = await self._connection.fetch(_PRUNE, before)
-        return bool(more)
+        # Endings go last, so that a restore finds no row whose ending has been pruned.
+        return bool(more) or len(await self._connection.fetch(f"{PRUNE_ENDINGS} RETURNING 1", before)) >= PRUNED_AT_ONCE
 
     async def wait(self, empty_reads: int) -> None:
         session = await self._connection.open()

@@ -25,13 +25,16 @@ from .table import (
     BATCH_ROWS,
     CANCELS,
     CLAIM,
+    ENDINGS,
     FIRST_ID,
+    KEEP_ENDINGS,
     KEPT_COLUMNS,
     LAST_ID,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
     NOT_DELETED,
     OWNER_COLUMNS,
+    PRUNE_ENDINGS,
     PRUNED_AT_ONCE,
     READ_OWNER,
     RETRIED,
@@ -142,7 +145,7 @@ _KEPT = f"""{_SELECT_KEPT.format("serial")} FROM fencepost_kept WHERE +serial > 
         AND {_READY.format(due="NULL")}
     ORDER BY id, serial"""
 _PRUNE = f"""DELETE FROM fencepost_kept
-    WHERE rowid IN (SELECT rowid FROM fencepost_kept WHERE serial < ? LIMIT {PRUNED_AT_ONCE})"""
+    WHERE rowid IN (SELECT rowid FROM fencepost_kept WHERE serial >= 0 AND serial < $1 LIMIT {PRUNED_AT_ONCE})"""
 
 
 def _parameters(skipped: Skipped, **more: object) -> dict[str, Any]:
@@ -354,8 +357,23 @@ class SqliteTable:
         found, _ = await self._transact(lambda each: self._fetch(each.execute(_KEPT, parameters)), write=False)
         return [Kept(Row(each[0], 0, *each[1:-2]), *each[-2:]) for each in found]
 
+    async def keep_endings(self, text: str, time_ns: int) -> bool:
+        def work(database: sqlite3.Connection) -> int:
+            self._check(database)
+            return database.execute(KEEP_ENDINGS, {"1": time_ns, "2": text}).rowcount
+
+        return bool(await self._unless_busy(work))
+
+    async def endings(self, after: int) -> Sequence[Sequence[Any]]:
+        return await self._transact(lambda each: each.execute(ENDINGS, {"1": after}).fetchall(), write=False)
+
     async def prune(self, before: int) -> bool:
-        return await self._unless_busy(lambda each: each.execute(_PRUNE, (before,)).rowcount) == PRUNED_AT_ONCE
+        def work(database: sqlite3.Connection) -> bool:
+            # Endings go last, so that a restore finds no row whose ending has been pruned.
+            counts = (database.execute(each, {"1": before}).rowcount for each in (_PRUNE, PRUNE_ENDINGS))
+            return PRUNED_AT_ONCE in counts
+
+        return bool(await self._unless_busy(work))
 
     async def wait(self, empty_reads: int) -> None:
         with suppress(TimeoutError):

@@ -28,7 +28,7 @@ METADATA_CHARACTERS_MAX = 8 * BYTES_MAX
 REFUSED_SHOWN = 10
 FIRST_ID = -(2**63)
 LATEST_S = TIME_NS_MAX // 10**9
-"""A row with a later time does not count as scheduled, so that it is read and refused."""
+"""The latest valid not-before time. A row with a later time is read at once, so that it can be refused."""
 
 ADDED_COLUMNS = ("not_before", "deadline", "metadata")
 """The columns added in 0.3.0.
@@ -43,9 +43,12 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
 RETRIED = f"(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%')"
 """The refusals whose cause lies in the cluster and not in the row. Each claim clears them."""
 CANCELLATION = ("", "cancel")
-"""The resource and the effect of a row that cancels a command. No resource has that name, so old versions refuse it."""
+"""The resource and the effect of a row that cancels a command.
+
+No resource has an empty name, so a version without cancellations refuses such a row.
+"""
 CANCELLED = "CANCELLED: "
-"""Starts the error of a command's row that an operator has cancelled. The row is then its own cancellation."""
+"""Starts the error of a row whose command an operator has cancelled. Such a row is both command and cancellation."""
 IS_CANCELLATION = "(resource = '' AND effect = 'cancel')"
 CANCELS = f"({IS_CANCELLATION} OR error LIKE '{CANCELLED}%')"
 OWNER_COLUMNS = """\
@@ -63,8 +66,16 @@ STAMP_DEFINITIONS = ",\n".join(f"    {name} {kind}" for name, kind in STAMP_TYPE
 STAMP_COLUMNS = ", ".join(list(STAMP_TYPES)[:5])
 KEPT_COLUMNS = "id, operation_id, resource, effect, lane, payload, error, created_at, not_before, deadline, metadata"
 NOT_DELETED = 2**63 - 1
-"""Stands for the serial of a row that may have been taken, and is still in the outbox table."""
+"""The ``Kept.serial`` of a row that is still in the outbox table, although a log may have taken its command."""
 PRUNED_AT_ONCE = 2 * BATCH_ROWS
+ENDINGS = """SELECT -serial, payload FROM fencepost_kept
+    WHERE serial < -CAST($1 AS bigint) ORDER BY serial DESC LIMIT 64"""
+"""Endings are stored in ``fencepost_kept`` under negated serials, where no version looks for kept rows."""
+KEEP_ENDINGS = """INSERT INTO fencepost_kept (serial, id, payload)
+    SELECT coalesce(min(serial), -CAST($1 AS bigint)) - 1, 0, CAST($2 AS text) FROM fencepost_kept WHERE serial < -$1"""
+PRUNE_ENDINGS = f"""DELETE FROM fencepost_kept WHERE serial < 0 AND serial >= (SELECT min(serial) FROM
+    (SELECT serial FROM fencepost_kept WHERE serial < 0 AND serial > -CAST($1 AS bigint)
+        ORDER BY serial DESC LIMIT {PRUNED_AT_ONCE}) AS oldest)"""
 READ_OWNER = "SELECT cluster, incarnation, term FROM fencepost_source"
 CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VALUES (1, $1, $2, $3)
     ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
@@ -92,14 +103,14 @@ class Owner(NamedTuple):
 
 
 class Stamp(NamedTuple):
-    """What a source records of the log that it serves (see ``agreement.stamps``)."""
+    """What a source records of the log that it serves (see the package ``agreement``)."""
 
     history: str = ""
     incarnation: int = 0
     serial: int = 0
     unfinished: int = 0
     taken: int = 0
-    """How many rows have been deleted with stamps. The table counts them itself."""
+    """The total number of rows that relays have deleted. The transaction that deletes rows adds their number."""
 
 
 class SourceState(NamedTuple):
@@ -107,14 +118,14 @@ class SourceState(NamedTuple):
 
     owner: Owner | None = None
     stamp: Stamp | None = None
-    """None if the table lacks the columns."""
+    """None if ``fencepost_source`` has not been migrated, and so has no columns for a stamp."""
     can_keep: bool = False
     offered: Collection[int] = ()
     """With ``keep_rows``, the ids of the rows that may have been taken and not deleted."""
 
     @classmethod
     def of(cls, row: Mapping[str, Any] | None, *, has_columns: bool, can_keep: bool) -> SourceState:
-        """``row`` is that of ``fencepost_source``."""
+        """Convert the only row of ``fencepost_source``. ``row`` is None if no leader has claimed the table."""
         owner = Owner(*(row[name] for name in Owner._fields)) if row else None
         if not row or not has_columns:
             return cls(owner, Stamp() if has_columns else None, has_columns and can_keep)
@@ -154,11 +165,11 @@ class Row(NamedTuple):
 
 
 class Kept(NamedTuple):
-    """A row that an earlier incarnation has taken, or may have."""
+    """A row whose command or cancellation an earlier incarnation may have taken into its log."""
 
     row: Row
     serial: int
-    """The serial of the stamp with which it was deleted, or ``NOT_DELETED``."""
+    """The serial of the stamp that was stored when the row was deleted, or ``NOT_DELETED``."""
     error: str | None
 
 
@@ -170,7 +181,7 @@ class Location(NamedTuple):
     migrated: bool = False
     """Whether the table existed, and has now been given the added columns."""
     complete: bool = True
-    """False if the tables lack what 0.5.0 has added, and this role may not add it."""
+    """False if the stamp's columns or ``fencepost_kept`` are missing, and the database role may not create them."""
 
 
 class Skipped(NamedTuple):
@@ -274,12 +285,13 @@ class Table(Protocol):
         """Delete all rows of ``fencepost_outbox`` or ``fencepost_source``, in a test's database."""
 
     async def state(self) -> SourceState:
-        """Works without calling :meth:`claim` first."""
+        """Read the table's owner and stamp. Works without calling :meth:`claim` first."""
 
     async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown.
 
-        The claim in ``compared`` is replaced even if it is higher. Raises :class:`TableChanged` if that is outdated.
+        ``compared`` is the state that was compared with the log. Its owner is replaced even if it has a higher token.
+        Raises :class:`TableChanged` if the table no longer has that state.
         """
 
     async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
@@ -292,14 +304,14 @@ class Table(Protocol):
     async def cancellations(self, *, again: bool) -> Sequence[Sequence[Any]]:
         """The row id, the operation id and the error of every cancellation, wherever it is in the table.
 
-        Unless ``again`` is true, this may omit those that it has returned before, and so needs no scan.
+        Unless ``again`` is true, cancellations that an earlier call returned may be omitted, which saves a scan.
         """
 
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         """Scan for the lowest id in these lanes that is not in ``besides``, by :func:`qualified` lane."""
 
     async def created(self, row_ids: Collection[int]) -> dict[int, float]:
-        """``Row.created_s`` of those of these rows that exist. Works without :meth:`claim`."""
+        """``Row.created_s`` by row id. Missing rows are left out. Works without :meth:`claim`."""
 
     def rewind(self) -> None:
         """Make the next read start at the first row."""
@@ -318,8 +330,14 @@ class Table(Protocol):
     async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
         """The next batch, in id order, of the rows kept after the stamp ``since`` and the ready ``offered`` ones."""
 
+    async def keep_endings(self, text: str, time_ns: int) -> bool:
+        """Store encoded endings under a new serial above ``time_ns``. Returns False if the database is locked."""
+
+    async def endings(self, after: int) -> Sequence[Sequence[Any]]:
+        """The next batch of (serial, encoded endings), in the order of their serials."""
+
     async def prune(self, before: int) -> bool:
-        """Delete some of the rows that were kept with lower serials. Returns whether there may be more."""
+        """Delete some kept rows and endings with serials below ``before``. Returns True if more may be left."""
 
     async def wait(self, empty_reads: int) -> None:
         """Pause until it is worth reading again, after this many consecutive empty reads."""

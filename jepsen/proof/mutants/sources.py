@@ -25,9 +25,9 @@ MUTANTS = (
     _mutant("a current log is taken for an older one", comparison._is_ahead, "> record.issued", ">= record.issued"),
     # A restored log
     _mutant("a restore does not report the rows that it lost", comparison._disagreement, "if missing ", "if False "),
-    _mutant("kept rows are not entered", KeptRows._enter, "*commands.values(), ", ""),
-    _mutant("kept rows count as never sent", KeptRows._enter, "self._tenure.mark_unrecorded(", "len("),
-    _mutant("kept cancellations are not repeated", KeptRows.read, "cancels[name] = kept", "pass"),
+    _mutant("kept rows are not entered", KeptRows._enter, "*commands.values()", ""),
+    _mutant("kept rows count as never sent", KeptRows._enter, "await self._restoration.mark(", "len("),
+    _mutant("kept cancellations are not repeated", KeptRows.read, "reading.cancels[name] = kept", "pass"),
     # An older database
     _mutant("a restored source is not noticed", comparison._has_gone_back, "stamp.serial < record.confirmed", "False"),
     _mutant("a row of a restored source is taken for a repeat", step._known_row_read, "if name in", "if None in"),

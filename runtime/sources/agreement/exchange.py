@@ -12,6 +12,7 @@ from ....outbox.state.codec import TIME_NS_MAX
 from ....outbox.state.receipt import RECEIPTS_LEVEL, receipt_encoder, table_number
 from ....outbox.state.retention import forgotten_until_ns
 from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart
+from ..endings import EndingKeeper
 from ..kept import KeptRows
 from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, run_on
 from .events import (
@@ -62,6 +63,7 @@ class Exchange:
         self._gate = gate
         self._now_ns = records.effects.now_ns
         self._kept = kept
+        self.endings = EndingKeeper(records.machine, tenure.token.incarnation, self._now_ns)
         self._node_loop = asyncio.get_running_loop()
         self.is_compared = False
         """Whether the table was compared with the log, and has not failed or changed since."""
@@ -110,6 +112,9 @@ class Exchange:
             raise
         self._kept, self.is_compared = None, True
         self._node_loop.call_soon_threadsafe(self._compared, started_ns, True)
+        # The relay could otherwise delete a cancellation whose command is among the kept rows of another source.
+        while self._gate.unread:  # noqa: ASYNC110 - only after a restore
+            await asyncio.sleep(LEVEL_POLL_S)
         if resources:
             await self._on_node(self._await_ledgers, resources)
 
@@ -137,7 +142,7 @@ class Exchange:
     async def settle(
         self, table: Table, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None
     ) -> set[int]:
-        if not (done or refused or stamp):
+        if not (done or refused or stamp) or (stamp and not await self.endings.write(table)):
             return set()
         before = table.stamp
         settled = await table.settle(done, refused, stamp, keep=self._keeps)
@@ -151,6 +156,7 @@ class Exchange:
         """Refresh the stamp and prune kept rows, if that is due. Raises :class:`TableChanged` for a new comparison."""
         now = asyncio.get_running_loop().time()
         self._check_current()
+        await self.endings.write_paced(table)
         if self._stamps and (self.hurry or now >= self._refresh_at):
             self._refresh_at = now + REFRESH_S
             if await self._on_node(self.is_outdated):
@@ -180,7 +186,7 @@ class Exchange:
 
     async def is_complete(self) -> bool:
         """Whether a stop would leave both sides up to date."""
-        if await self.is_outdated():
+        if self.endings.is_behind or await self.is_outdated():
             return False
         await asyncio.sleep(0)  # The relay's thread may have just asked for a confirmation.
         applied = self._records.applied.get(self._key, Counterpart())
@@ -202,6 +208,8 @@ class Exchange:
                 raise (WrongCluster if action.why is Why.OTHER_CLUSTER else ConfigurationError)(
                     message, next_step=remedy
                 )
+            if isinstance(action, ReadKeptRows) and not self._tenure.authority.revoked:
+                self._tenure.earlier_incarnation_reached(stamp.serial)
             if isinstance(action, CheckRows) and action.went_back:
                 self._hold_dispatch()
         return actions
@@ -224,6 +232,7 @@ class Exchange:
     def _plan(self, source: SourceState) -> None:
         self._stamps = source.stamp is not None and self._records.levels.level >= STAMPS_LEVEL
         self._keeps = self._stamps and source.can_keep and bool(self.keep_ns)
+        self.endings.begin(keeps=self._keeps)
         self._stored, self._refresh_at, self.missing_migration = (), 0, ""
         if source.stamp is None:
             self.missing_migration = (

@@ -53,6 +53,8 @@ class AgreementGate(SourceGate):
         self.unread: set[str] = set()
         self.checking: set[str] = set()
         """:class:`DispatchWanted` explains these three sets."""
+        self.entered: set[str] = set()
+        """The sources whose kept rows are in the log. They stay unread until the other sources' rows are too."""
 
     def redefine(self, names: Collection[str], keeping: Collection[str]) -> None:
         self._records.redefine(names)
@@ -111,7 +113,7 @@ class AgreementGate(SourceGate):
 
     def hold(self, token: FencingToken) -> Cause | None:
         if token != self._token:
-            self._token, self._since, self.checking = token, self._loop.now(), set()
+            self._token, self._since, self.checking, self.entered = token, self._loop.now(), set(), set()
             self._unanswered = set(self._records.defined if self._has_just_started(token) else ())
             self.unread = set(self._keeping if self._last_active().incarnation < token.incarnation else ())
         disagrees = self._disagrees()
@@ -126,7 +128,8 @@ class AgreementGate(SourceGate):
         )
         if not (patient := self._loop.now() < self._since + FIRST_ANSWER_S * SECOND):
             self._unanswered.clear()
-        return self._ask(DispatchWanted(self._unanswered, self.unread, self.checking, patient))
+        unread = self.unread - self.entered or self.unread
+        return self._ask(DispatchWanted(self._unanswered, unread, self.checking, patient))
 
     def why_withheld(self, command: CommandRecord) -> str:
         return "; ".join(self._ask(CommandDue(command)) or ()) if self.withholds else ""

@@ -19,7 +19,7 @@ from fencepost.runtime.sources.agreement import exchange, gate
 from fencepost.runtime.sources.agreement.events import LogState, SourceRead
 from fencepost.runtime.sources.agreement.exchange import Exchange
 from fencepost.runtime.sources.agreement.step import refusal
-from fencepost.runtime.sources.kept import KeptRows
+from fencepost.runtime.sources.restoration import Restoration
 from fencepost.runtime.sources.sqlite import SqliteTable
 from fencepost.runtime.sources.table import STAMP_TYPES, Owner, SourceState, Stamp
 
@@ -393,7 +393,7 @@ def test_cluster_that_an_operator_has_named_dev_is_compared_like_any_other(incar
 
 @pytest.mark.parametrize("interrupted", [False, True])
 async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatch, interrupted):
-    sent, commit, failures = [], KeptRows._commit, [1] * interrupted
+    sent, commit, failures = [], Restoration.commit, [1] * interrupted
     mail = {"resource": "mail", "effect": "send", "lane": ""}
 
     def define(outbox):
@@ -409,7 +409,7 @@ async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatc
         return set()
 
     monkeypatch.setattr(SqliteTable, "batch_rows", 2)
-    monkeypatch.setattr(KeptRows, "_commit", fail_before_the_mark)
+    monkeypatch.setattr(Restoration, "commit", fail_before_the_mark)
     async with shop.node(KEEP, define=define):
         await take(shop, "disputed", not_before=LATER)
         await back_up(shop)
