@@ -97,7 +97,8 @@ class AcceptLoss(Timed[Accepted]):
 class Redone(Struct):
     """`redone` counts the commands that are executed again, and `commands` has the first 1,000 of their ids.
 
-    `skipped` counts those that were left out because their rows are lost too.
+    `skipped` counts those that were left out because their rows are lost too, or because they report an ending
+    of which their target has a newer one.
     """
 
     redone: int

@@ -174,7 +174,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "election":
             seconds = sum(stage["seconds"] for stage in content["stages"])
             return f"election of {content['node']} {token_text(content['token'])}, {seconds:.3f} s"
-        case "cancel" | "retry" | "redrive" | "discard":
+        case "cancel" | "retry" | "redrive" | "redo" | "discard":
             return f"{content['type']} {content['id']}" + _note(content)
         case "resolve":
             return f"resolve {content['id']} as {content['finding']}" + _note(content)
@@ -187,7 +187,7 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"record of {content['key']}{accepted}" + _note({"note": "", **content})
         case "losses":
             return f"lost {content['lost']}s of {content['name']}, {content['status']}: {', '.join(content['ids'])}"
-        case "abandon" | "redo":
+        case "abandon":
             return f"{content['type']} {', '.join(content['ids'])}" + _note(content)
         case "uncertain":
             return f"possibly executed at {content['resource']}: {', '.join(map(str, content['indexes']))}"

@@ -28,7 +28,7 @@ from ..api.handlers.scopes import ScopeCalls
 from ..api.handlers.transfer import TransferCalls
 from ..api.router import CallRouter
 from ..api.status import Check, ConfigurationStatus, Disk, Peer, RetentionWanted, Timing, Tls
-from ..base.errors import AcknowledgedLost
+from ..base.errors import AcknowledgedLost, NotLeader
 from ..base.logs import get_logger
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
@@ -438,6 +438,8 @@ class WiredNode:
 
     def _halt(self) -> Cause | None:
         """A follower may not know yet that a halt has ended, so it leaves the answer to the leader."""
+        if self.service.may_halt():
+            raise NotLeader("this node was elected, but has yet to compare its log with the sources")
         return self.service.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
 
     def _disconnect(self, why: str) -> None:

@@ -105,7 +105,7 @@ class Ledger:
             elif is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
                 self.redriven.add(redrive.operation_id)
             elif is_outbox(entry, REDO) and isinstance(redo := decode(entry.data), Redo):
-                self.redone.update(redo.ids)
+                self.redone.add(redo.operation_id)
             elif is_submission(entry):
                 command = decode(entry.data)
                 assert isinstance(command, Command)

@@ -124,7 +124,8 @@ class LedgerCheck:
             if newest:
                 break
             yield self._next_turn
-        if Found.NOT_APPLIED in (yield from self._look_up([*newest, *self._sample])):
+        asked = [*newest, *self._sample]
+        if self._proven_lost(asked, (yield from self._look_up(asked)), []):
             self.require()
         elif newest:
             self._sample = newest[:1]
@@ -132,12 +133,13 @@ class LedgerCheck:
     def _check(self) -> _Steps[None]:
         back_to_ns = min((each.finished_ns for each in self._sample), default=TIME_NS_MAX)
         yield from self._end_returned()
-        sample, whole, is_first, has_lost = list[CommandRecord](), 0, True, False
+        sample, unproven = list[CommandRecord](), list[CommandRecord]()
+        whole, is_first, has_lost = 0, True, False
         for page in self._successes():
             answers = yield from self._look_up(page, probe=is_first)
-            lost = [each for each, found in zip(page, answers, strict=True) if found is Found.NOT_APPLIED]
-            sample = sample or [each for each in page if each not in lost][:1]
-            whole, has_lost = 0 if lost else whole + len(page), has_lost or bool(lost)
+            lost = self._proven_lost(page, answers, unproven)
+            sample = sample or [each for each, found in zip(page, answers, strict=True) if found is Found.APPLIED][:1]
+            whole, has_lost = 0 if Found.NOT_APPLIED in answers else whole + len(page), has_lost or bool(lost)
             if is_first:
                 self._answered_ns, is_first = self._context.node_loop.cluster_time_ns(), False
             # The successes of a quiet resource may lie deep in the archive. Its commands do not wait for that search.
@@ -159,22 +161,38 @@ class LedgerCheck:
             yield from self._record(LossStatus.FOUND, back)
 
     def _successes(self) -> Iterator[list[CommandRecord]]:
-        """The successes that the ledger must have, newest first, in at least one page, which may be empty."""
+        """The successes that have left a record, newest first, in at least one page, which may be empty."""
         machine, name = self._context.machine, self._resource.name
+        since, known = machine.strengthened.get(name, 0), machine.losses.by_id[Lost.EFFECT]
         for commands in latest_finished(machine, CommandState.SUCCEEDED, resource=name):
-            # An earlier incarnation may have pruned its records after the backup, and a weaker guarantee left none.
-            since, incarnation = machine.strengthened.get(name, 0), self._authority.token.incarnation
-            recorded = [
-                each for each in commands if each.rows[-1].index > since and (each.token or (0,))[0] == incarnation
-            ]
-            known = machine.losses.by_id[Lost.EFFECT]
-            yield [each for each in recorded if each.operation_id not in known and not is_resolved_by_operator(each)]
-            if len(commands) >= PAGE // 2 and not recorded:
+            fenced = [each for each in commands if each.rows[-1].index > since]
+            yield [each for each in fenced if each.operation_id not in known and not is_resolved_by_operator(each)]
+            if len(fenced) < len(commands):
                 return
 
+    def _proven_lost(
+        self, page: list[CommandRecord], answers: list[Found], unproven: list[CommandRecord]
+    ) -> list[CommandRecord]:
+        """The missing successes that cannot have been pruned. ``unproven`` carries the others to the next page.
+
+        An earlier incarnation may have pruned records after the backup. Pruning begins with the oldest record, so an
+        older record that is still there rules that out. This holds only for the first incarnation: a success of a later
+        one may have been answered from an inherited record, which is never pruned.
+        """
+        lost = []
+        for command, found in zip(page, answers, strict=True):
+            incarnation = _incarnation(command)
+            if found is Found.NOT_APPLIED and incarnation == self._authority.token.incarnation:
+                lost.append(command)
+            elif found is Found.NOT_APPLIED and incarnation == 1:
+                unproven.append(command)
+            elif found is Found.APPLIED and incarnation == 1 and unproven:
+                lost += [each for each in unproven if each.lane_position > command.lane_position]
+                unproven[:] = [each for each in unproven if each.lane_position < command.lane_position]
+        return lost
+
     def _look_up(self, commands: list[CommandRecord], *, probe: bool = False) -> _Steps[list[Found]]:
-        incarnation = self._authority.token.incarnation
-        successes = [Success(each.operation_id, each.lane, incarnation, each.lane_position) for each in commands]
+        successes = [Success(each.operation_id, each.lane, _incarnation(each), each.lane_position) for each in commands]
 
         async def ask() -> list[Found]:
             async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
@@ -192,3 +210,7 @@ class LedgerCheck:
 
     def _next_turn(self, then: Callable[[], None]) -> None:
         self._context.loop.call_soon(self._context.node_loop.guarded(then))
+
+
+def _incarnation(command: CommandRecord) -> int:
+    return command.token.incarnation if command.token else 0

@@ -10,6 +10,8 @@ import shlex
 from collections.abc import Iterator
 from functools import partial
 
+from msgspec.structs import replace
+
 from ...base.errors import NotFound
 from ...base.settings import format_duration
 from ...base.units import SECOND
@@ -47,9 +49,10 @@ def assess(facts: Facts) -> list[Finding]:
 
 
 def without_echoes(findings: list[Finding]) -> list[Finding]:
-    """A halt makes every resource and source unavailable. That decides their health, but is listed only once."""
+    """A halt makes every resource and source unavailable. Only the disagreement itself says why, and what to do."""
     halts = {each.message for each in findings if each.cause == "disagreement" and each.severity is Severity.FAILING}
-    return [each for each in findings if each.cause == "disagreement" or each.message not in halts]
+    brief = partial(replace, message="the cluster has halted", remedy="")
+    return [brief(each) if each.cause != "disagreement" and each.message in halts else each for each in findings]
 
 
 def _stalls(facts: Facts) -> Iterator[Finding]:

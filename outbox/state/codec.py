@@ -277,10 +277,9 @@ class Abandon(NamedTuple):
 
 
 class Redo(NamedTuple):
-    """Executes commands again whose effects are lost, at the end of their lanes. Needs feature level 6."""
+    """Executes a command again whose effect is lost. The entry's index is its new lane position. From level 6."""
 
-    resource: str
-    ids: list[str]
+    operation_id: str
     by: str
     note: str
 

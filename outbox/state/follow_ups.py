@@ -79,16 +79,20 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
 
 
 def _ends_unreported(state: OutboxState, command: CommandRecord) -> bool:
-    """Whether the command has come to rest and gets no follow-up. This also removes the loss that a redo has ended.
+    """Whether the command has come to rest and gets no follow-up. This also settles the loss after a redo.
 
     The success of a redone command was reported the first time. The follow-up of an abandoned command would carry a
     request from a lost transaction, whose numbers may since have been given to somebody else.
     """
     if command.state not in AT_REST:
         return False
-    if state.losses.status(Lost.EFFECT, name := command.operation_id) is LossStatus.REDOING:
-        drop_loss(state, state.losses.by_id[Lost.EFFECT][name])
-        if command.state is CommandState.SUCCEEDED:
+    loss = state.losses.by_id[Lost.EFFECT].get(name := command.operation_id)
+    if loss and command.state is CommandState.FAILED:  # Nothing else would tell the operator of a failed command.
+        put_loss(state, replace(loss, status=LossStatus.OPEN))
+    elif loss:
+        drop_loss(state, loss)
+        endings = [row.state for row in command.rows if row.state in AT_REST]
+        if set(endings[-2:]) == {CommandState.SUCCEEDED}:
             return True
     return bool(command.cancel_ns) and state.losses.status(Lost.ROW, name) is LossStatus.ABANDONED
 

@@ -29,7 +29,7 @@ class LossStatus(StrEnum):
     ABANDONED = "abandoned"
     """The lost row was accepted, and its command was cancelled if it could still run."""
     REDOING = "redoing"
-    """The command is being executed again. Its next ending removes the loss."""
+    """The command is being executed again. If it fails, the loss is open again. Any other ending removes it."""
     FOUND = "found"
     """The right database has returned. An entry with this status removes the loss."""
 

@@ -17,6 +17,7 @@ from .record import CommandRecord
 from .revival import revive
 from .state import OutboxState
 from .state_digest import follow_up_hash, kept_row_hash, sum_of
+from .transitions import TRANSITIONS, Trigger
 
 NAMED_AT_ONCE = 64
 """The most commands that a leader names in one of these entries. Applying may read the archive for each."""
@@ -65,17 +66,14 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
 
 
 def apply_redo(state: OutboxState, entry: Entry, redo: Redo) -> list[CommandRecord]:
-    changed = []
-    for name in redo.ids:
-        loss = state.losses.by_id[Lost.EFFECT].get(name)
-        if loss is None or loss.status is LossStatus.REDOING:
-            continue
-        put_loss(state, replace(loss, status=LossStatus.REDOING))
-        revive(state, command := state.commands[name])
-        begin_change(state, command)
-        state.hash_sum -= kept_row_hash(command, command.rows[-1])  # The hash of a success covers its result.
-        command.result = b""
-        state.hash_sum += kept_row_hash(command, command.rows[-1])
-        run_again(state, entry, command, f"its lost effect is redone: {redo.note}".rstrip(": "))
-        changed.append(command)
-    return changed
+    loss = state.losses.by_id[Lost.EFFECT].get(redo.operation_id)
+    if loss is None or (command := state.commands[redo.operation_id]).state not in TRANSITIONS[Trigger.REDO]:
+        return []
+    put_loss(state, replace(loss, status=LossStatus.REDOING))
+    revive(state, command)
+    begin_change(state, command)
+    state.hash_sum -= kept_row_hash(command, command.rows[-1])  # The hash of a success covers its result.
+    command.result = b""
+    state.hash_sum += kept_row_hash(command, command.rows[-1])
+    run_again(state, entry, command, f"its lost effect is redone: {redo.note}".rstrip(": "))
+    return [command]

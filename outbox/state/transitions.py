@@ -132,7 +132,7 @@ TRANSITIONS: dict[Trigger, dict[CommandState, CommandState]] = {
     Trigger.ABSENT: {_IN_DOUBT: _RETRY_WAIT},
     Trigger.SKIP_BACKOFF: {_RETRY_WAIT: _RETRY_WAIT},
     Trigger.REDRIVE: {_DEAD: _COMMITTED, CommandState.FAILED: _COMMITTED},
-    Trigger.REDO: {_SUCCEEDED: _COMMITTED},
+    Trigger.REDO: {_SUCCEEDED: _COMMITTED, CommandState.FAILED: _COMMITTED},
     Trigger.DISCARD: {_DEAD: CommandState.FAILED},
 }
 

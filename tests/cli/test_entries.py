@@ -10,6 +10,7 @@ import pytest
 from fencepost.base.token import FencingToken
 from fencepost.cli.entries import entry_json, summary
 from fencepost.outbox.state.codec import (
+    Abandon,
     Activation,
     Cancel,
     Command,
@@ -20,10 +21,12 @@ from fencepost.outbox.state.codec import (
     Election,
     Enqueue,
     Expiry,
+    Losses,
     OnEnd,
     OutboxEntry,
     Outcome,
     OutcomeRow,
+    Redo,
     Redrive,
     Resolve,
     Retention,
@@ -34,6 +37,7 @@ from fencepost.outbox.state.codec import (
     encode,
     with_metadata,
 )
+from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.transitions import AttemptVerdict, Finding
 from fencepost.raft.core.entry import Entry, EntryKind
 
@@ -49,6 +53,9 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Election("n1", TOKEN, [StageSeconds("elect", 0.5)]), "election of n1 1.3, 0.500 s"),
     (Cancel("a", TOKEN, True, "ordered twice"), "cancel a: ordered twice"),
     (Retry("a", 2, "fixed"), "retry a: fixed"),
+    (Losses(Lost.ROW, "shop", LossStatus.OPEN, ["a", "b"]), "lost rows of shop, open: a, b"),
+    (Abandon("ledger", TOKEN, ["a"], "refunded"), "abandon a: refunded"),
+    (Redo("a", "ada", ""), "redo a"),
     (Redrive("a", ""), "redrive a"),
     (Resolve("a", int(Finding.DONE), 0, None, b'{"rows":1}', "seen"), "resolve a as done: seen"),
     (Discard("a", "refunded"), "discard a: refunded"),

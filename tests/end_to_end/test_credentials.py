@@ -62,7 +62,7 @@ async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(m
 
     async def check_access(operation_id):
         cluster.start("n1")
-        assert (await cluster.ready())["feature_level"] == 5
+        assert (await cluster.ready())["feature_level"] == 6
         async with cluster.client(credentials=shop) as client:
             assert (await client.submit(credit(operation_id))).state == "succeeded"
             with pytest.raises(PermissionDenied, match="submit:mail"):

@@ -108,7 +108,7 @@ class EffectCommitted(Property):
         """
         entry = self.ledger.entry(place)
         made = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
-        if isinstance(made, Redo) and operation_id in made.ids:
+        if isinstance(made, Redo) and operation_id == made.operation_id:
             return self.ledger.first_index.get(operation_id, 0)
         return self.ledger.first_index.get(made.operation_id, 0) if isinstance(made, Redrive) else place
 

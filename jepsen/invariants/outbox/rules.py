@@ -281,7 +281,7 @@ class OutboxRules(Property):
         for index, (known, was) in touched.items():
             operation, then = replay.machine.commands.get(known.operation_id) or known, was
             if isinstance(made, Redo):
-                then = was.requeued(entry)._replace(result=b"") if was.state is CommandState.SUCCEEDED else was
+                then = was.requeued(entry)._replace(result=b"") if was.state in ("succeeded", "failed") else was
             elif _is_current(entry, made.token, _active_token(replay, made.resource)):
                 then = _after_cancel(replay, entry, Cancel(known.operation_id, made.token, False, ""), operation, was)
             self._expect(entry, operation, was, then if index in lost else was)
@@ -450,7 +450,8 @@ def _touched(replay: Replay, made: object) -> Iterable[CommandRecord]:
         named = [machine.by_index.get(index) for index in indexes]
         return [each for each in named if each is not None and each.resource == made.resource]
     if isinstance(made, Losses | Redo | Abandon):
-        return [each for each in map(machine.commands.get, made.ids) if each is not None]
+        ids = [made.operation_id] if isinstance(made, Redo) else made.ids
+        return [each for each in map(machine.commands.get, ids) if each is not None]
     if isinstance(made, Activation):
         return list(machine.pending.get(made.resource, {}).values())
     return []

@@ -18,6 +18,8 @@ from .cluster_ids import DEV_CLUSTER
 from .events import LogState, Refuse, Why
 from .step import is_behind, is_overtaken, needs_new_incarnation
 
+_NEW_ID = "give this row a new id, or delete it if it is the same work and that command's effect exists or is to come"
+
 
 def _counted(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'s' * (number != 1)}"
@@ -80,12 +82,12 @@ class Messages:
             case Why.ID_OF_LOST_ROW:
                 return Cause(
                     f"{operation} belongs to a command whose row the database has lost",
-                    "give this row a new id, or delete it if that command does its work",
+                    _NEW_ID,
                 )
             case Why.ID_MAY_BE_REUSED:
                 return Cause(
                     f"{operation} was used before the database was restored",
-                    "give this row a new id, or delete it if that command does its work and its effect is not lost",
+                    _NEW_ID,
                 )
             case Why.EFFECT_LOST:
                 return Cause(
@@ -97,12 +99,14 @@ class Messages:
         if (found := refuse.disagreement) is None:
             return self.refusal(refuse)
         other, stamp = "a newer copy of this data directory", refuse.source.stamp or Stamp()
+        first = "use that directory if you have it"
         if found.seen_incarnation > self.log.owner.incarnation:
+            first = "use that directory if it has replaced this one"
             other = "another data directory, such as a restored copy, or by fencepost dev without one"
-        counted = f", which had {stamp.unfinished} unfinished commands" if stamp.history else ""
+        counted = f", which had {_counted(stamp.unfinished, 'unfinished command')}" if stamp.history else ""
         return Cause(
             f"source {refuse.key.partition(' ')[2]!r} was used since with {other}{counted}",
-            f"use that directory if you have it; to go on with this one:  {self._recover(found)}",
+            f"{first}; to go on with this one:  {self._recover(found)}",
         )
 
     def disagreement(self, key: str, found: Disagreement) -> Cause:
@@ -122,15 +126,17 @@ class Messages:
     def _way_out(self, key: str, found: Disagreement, accept: str) -> str:
         if is_overtaken(self.log, key, found) and not needs_new_incarnation(self.log, key, found):
             return f"the resource is no longer defined, so run:  {accept}"
-        way = f"stop the node, and start it again after:  {self._recover(found)}"
+        way = f"stop the node or its application, and start it again after:  {self._recover(found)}"
         first = "start the node on its latest data directory; if that is gone"
         if self.node:
-            way = f"stop the nodes, and run only on {self.node}:  {self._recover(found)}; then add the others, empty"
+            way = f"stop the nodes, and run only on {self.node}:  {self._recover(found)}"
+            way += "; then start that node, and add the others with empty directories"
             first = "start the nodes on their latest data directories; if those are gone"
         if found.seen_incarnation > self.log.owner.incarnation:
             first = "if the restored copy has replaced this cluster, stop this cluster; otherwise stop the copy"
         elif found.other is Other.LOG:
-            first += f", restore a backup with --incarnation {self._next_incarnation(found)}; without a backup"
+            first += ", restore a backup into new directories with snapshot restore --incarnation "
+            first += f"{self._next_incarnation(found)}; without a backup"
         if needs_new_incarnation(self.log, key, found):
             return f"{first}, {way}; cluster accept would not be enough, and is refused"
         return f"{first}, {way}; or give up what is missing, and risk repeats:  {accept}"
@@ -149,7 +155,8 @@ class Messages:
         counts = self.log.losses.open
         rows, follow_ups = counts[Lost.ROW, name, False], counts[Lost.ROW, name, True]
         cancellations = counts[Lost.CANCELLATION, name, False] + counts[Lost.CANCELLATION, name, True]
-        lost = [f"the rows of {_counted(rows, 'command')}"] * bool(rows or follow_ups)
+        followed = f" (with {_counted(follow_ups, 'follow-up')})" if follow_ups else ""
+        lost = [f"the rows of {_counted(rows, 'command')}{followed}"] * bool(rows or follow_ups)
         lost += [_counted(cancellations, "cancellation")] * bool(cancellations)
         message = f"the database of source {name!r} has gone back in time, and has lost {' and '.join(lost)}"
         if found:
@@ -158,7 +165,7 @@ class Messages:
                 "that the cluster took, and may give out their ids again"
             )
             message += f"; the cluster can name {' and '.join(lost)}" if lost else ""
-        steps = ["put the latest database back if you have it"]
+        steps = ["if the nodes reach the wrong database, give them the latest database"]
         if found and found.emptied:
             directories = "all data directories" if self.node else f"the data directory {self.data_dir}"
             steps.append(
@@ -166,7 +173,9 @@ class Messages:
             )
         steps.append("otherwise move its sequences past the lost values")
         if lost:
-            steps += [f"list what is lost:  {suggested('cluster losses', name)}", _choice(name)]
+            steps.append("list what is lost:  fencepost cluster losses")
+            steps += [f"execute lost effects again:  {suggested('cluster redo', each)}" for each in self.lost_effects()]
+            steps.append(_choice(name))
         else:
             steps.append(f"then run:  {suggested('cluster accept', name)}")
         return Cause(message, "; ".join(steps))
@@ -183,14 +192,14 @@ def _older_log(subject: str, found: Disagreement) -> str:
         case None:
             return f"the restored log lacks {found.missing} rows or cancellations taken from {subject} since the backup"
         case Other.CLUSTER:
-            return f"{subject} was handed over by a cluster that had {found.unfinished} unfinished commands"
+            return f"{subject} was handed over by a cluster that had {_counted(found.unfinished, 'unfinished command')}"
         case Other.UNKNOWN:
             other, token = restored or "another log or a newer copy of this one", found.evidence.removeprefix("token ")
             repeats = f"; this log could repeat {found.repeatable} commands" if found.repeatable else ""
             return f"{subject} was used since with {other}, whose token is {token}{repeats}"
     other = restored or ("a newer copy of this log" if found.other is Other.COPY else "another log")
     return (
-        f"{subject} was used since with {other}, which had {found.unfinished} unfinished commands; "
+        f"{subject} was used since with {other}, which had {_counted(found.unfinished, 'unfinished command')}; "
         f"this log lacks {found.missing} of its rows or cancellations, and could repeat {found.repeatable} commands"
     )
 
@@ -203,7 +212,7 @@ def _other_cluster(name: str, refuse: Refuse) -> Cause:
         first = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
     counted, release = "", "DELETE FROM fencepost_source, start the node, and run"
     if stamp.history and cluster != DEV_CLUSTER:
-        counted = f"; that cluster had {stamp.unfinished} unfinished commands"
+        counted = f"; that cluster had {_counted(stamp.unfinished, 'unfinished command')}"
         release = "UPDATE fencepost_source SET cluster = '', start the node, and run fencepost cluster accept, and"
     return Cause(
         f"source {name!r} belongs to cluster {cluster!r}, and this node does not{counted}",

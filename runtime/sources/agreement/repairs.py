@@ -166,7 +166,7 @@ class RepairCalls:
             yield []
         ids = sorted(positions, key=positions.__getitem__)
         for first in range(0, len(ids), NAMED_AT_ONCE):
-            yield [Redo(request.resource, ids[first : first + NAMED_AT_ONCE], request.by, request.note)]
+            yield [Redo(name, request.by, request.note) for name in ids[first : first + NAMED_AT_ONCE]]
         return Redone(len(ids), ids[:LISTED_MAX], skipped)
 
     def _open(self, name: str, ids: set[str] | None = None) -> Iterator[list[CommandLoss]]:

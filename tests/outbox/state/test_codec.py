@@ -29,6 +29,9 @@ from fencepost.outbox.state.codec import (
     decode_submission,
     digest,
     encode,
+    receipt_in,
+    with_metadata,
+    with_receipt,
 )
 
 COMMAND = Command("op-1", "ledger", "credit", "alice", b'{"cents":1}')
@@ -139,3 +142,13 @@ def test_equal_json_values_have_one_canonical_encoding() -> None:
 )
 def test_result_is_decoded_as_json_or_else_as_text(result: bytes, read: Any) -> None:
     assert json_or_text(result) == read
+
+
+@pytest.mark.parametrize("command", [COMMAND, COMMAND._replace(deadline_ns=5), with_metadata(COMMAND, {"user": "ada"})])
+def test_receipt_is_stored_with_a_submission_but_refused_from_a_client(command):
+    plain, receipt = encode(command), bytes(range(28))
+    data = with_receipt(plain, receipt, 1000)
+    assert (decode(data), decode(data).metadata, receipt_in(data)) == (command, command.metadata, receipt)
+    assert (with_receipt(plain, receipt, len(data) - 1), receipt_in(plain)) == (plain, b"")
+    with pytest.raises(CommandInvalid):
+        decode_submission(data)

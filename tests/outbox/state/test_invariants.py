@@ -116,6 +116,7 @@ def test_transition_table_has_exactly_the_expected_transitions() -> None:
         ("committed", "in-doubt"), ("retry-wait", "in-doubt"), ("committed", "dead"), ("retry-wait", "dead"),
         ("in-doubt", "dead"), ("in-doubt", "retry-wait"), ("dead", "committed"), ("dead", "failed"),
         ("dead", "succeeded"), ("dead", "dead"), ("failed", "committed"), ("in-doubt", "in-doubt"),
+        ("succeeded", "committed"),
     } == ARROWS  # fmt: skip
     assert set(TRANSITIONS) == set(Trigger)
 

@@ -133,4 +133,4 @@ def test_missing_or_additional_chunks_are_found(script: Script, mangle: object) 
 def test_newer_format_is_refused_as_unknown(script: Script) -> None:
     head, *rest = script.machine.snapshot()
     with pytest.raises(StorageFormatUnknown):
-        OutboxMachine().restore([head[:1] + b"\x08" + head[2:], *rest])
+        OutboxMachine().restore([head[:1] + b"\x09" + head[2:], *rest])

@@ -1,6 +1,8 @@
 """The log and the database notice when the other has gone back in time, and stay quiet otherwise."""
 
 import asyncio
+import re
+import shlex
 import shutil
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -230,11 +232,12 @@ async def test_first_leader_waits_for_the_comparison_but_not_for_a_silent_source
     monkeypatch.setattr(SqliteTable, "state", silence)
     monkeypatch.setattr(gate, "FIRST_ANSWER_S", 1000)
     async with shop.node():
-        for name in "abcde":
-            await shop.client.submit(Command(name, "cards", "charge", "", b"1"), wait=Wait.COMMITTED)
+        submitting = asyncio.create_task(shop.client.submit(Command("a", "cards", "charge", "", b"1")))
+        await shop.status(backlog=0)
+        assert not (await shop.client.status()).outbox.operations
         assert (await shop.client.status()).resources["cards"].activation == "recovering"
         monkeypatch.setattr(gate, "FIRST_ANSWER_S", 0)
-        await reaches(shop, "e", "succeeded")
+        assert (await submitting).state == "succeeded"
 
 
 async def test_older_database_keeps_rows_with_known_ids_also_under_a_running_node(shop):
@@ -248,7 +251,7 @@ async def test_older_database_keeps_rows_with_known_ids_also_under_a_running_nod
         await eventually_async(lambda: shop.errors() == ["OPERATION_ID_REUSED"] and 3 in shop.charged)
     async with shop.node():
         await shop.status(state="active")
-        assert "has forgotten 1 rows" in (await finding(shop)).message
+        assert "has lost the rows of 1 command" in (await finding(shop)).message
         shop.execute("UPDATE fencepost_outbox SET operation_id = 'order-2b', error = NULL")
         await accept(shop)
         for name in "ab":  # The relay has then compared again.
@@ -634,6 +637,10 @@ async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
             await eventually_async(elected_past_the_fence)
         found = await finding(shop)
         assert (found.subject, halts(found), "token is 1.2" in found.message) == ("resource", copy, True)
-        await accept(shop, "books")
-        await eventually_async(elected_past_the_fence)
+        assert (await cli(shop, "cluster", "accept", "books")).exit_code == 6
+    recovery = re.search(r"fencepost (cluster recover [^;]*)", found.remedy)[1]
+    assert (await asyncio.to_thread(run, *shlex.split(recovery), "--yes")).exit_code == 0
+    async with shop.node(books):
+        await take(shop, "c", resource="books", lane="a")
+        await reaches(shop, "c", "succeeded")
         assert await agrees(shop)

@@ -1,0 +1,317 @@
+"""What the cluster names, holds back and repairs when one side has gone back in time."""
+
+import json
+
+import pytest
+
+from fencepost.base.token import FencingToken
+from fencepost.base.units import SECOND
+from fencepost.outbox.state.codec import Retention
+from fencepost.outbox.state.invariants import check
+from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.resources.common.outcomes import failed
+
+from .recovering import SimShop
+
+
+@pytest.fixture
+def shop(request):
+    with SimShop(**getattr(request, "param", {})) as shop:
+        shop.order("first")
+        shop.work()
+        yield shop
+        check(machine := shop.node("n1").machine)
+        (copy := OutboxMachine()).restore(machine.snapshot())
+        assert (copy.state_hash(), copy.losses.open) == (machine.state_hash(), machine.losses.open)
+
+
+def causes(shop):
+    return sorted((each.name, each.cause) for each in shop.findings())
+
+
+def state(shop, name):
+    return shop.node("n1").machine.commands[name].state
+
+
+def sql(shop, statement):
+    with shop.database.connection as connection:
+        connection.execute(statement)
+
+
+def lose(shop, *names, **options):
+    saved = shop.save_database()
+    for name in names:
+        shop.order(name, **options)
+    shop.work()
+    shop.put_database(saved)
+    shop.work()
+
+
+def test_row_that_has_only_come_back_needs_nobody(shop):
+    shop.order("back", "mail")
+    lose(shop)
+    shop.order("next", "mail")
+    shop.work()
+    assert (shop.executions(), shop.findings()) == ({"first": 1, "back": 1, "next": 1}, [])
+
+
+def test_new_row_with_the_number_and_the_content_of_a_lost_one_is_no_repeat(shop):
+    saved = shop.save_database()
+    shop.order("order-2", "mail")
+    shop.work()
+    shop.put_database(saved)
+    shop.order("order-2", "mail")
+    shop.work()
+    assert (shop.losses(), shop.refused()) == ([("row", "order-2")], {"order-2": "OPERATION_ID_REUSED"})
+
+
+def test_row_is_missed_although_no_stamp_was_lost_with_it(shop):
+    saved = shop.save_database()
+    shop.order("gone", in_s=5)
+    shop.run_until(lambda: "gone" in shop.node("n1").machine.commands)
+    shop.kill("n1")
+    shop.put_database(saved)
+    shop.work(8)
+    assert (shop.losses(), state(shop, "gone")) == ([("row", "gone")], "committed")
+
+
+def test_lost_cancellation_is_listed_and_one_that_came_back_is_not(shop):
+    for name in ("early", "back", "gone"):
+        shop.order(name, lane="", in_s=100)
+    shop.database.cancel("early", in_time=True)
+    shop.work()
+    shop.database.cancel("back", in_time=True)
+    saved = shop.save_database()
+    shop.database.cancel("gone", in_time=True)
+    shop.work()
+    shop.put_database(saved)
+    shop.work()
+    assert shop.losses() == [("cancellation", "gone")]
+
+
+def test_redo_leaves_out_the_work_of_lost_rows_unless_it_is_named(shop):
+    shop.order("back", "cards")
+    saved = shop.save_database()
+    shop.order("gone", "cards")
+    shop.order("booked")
+    shop.work()
+    shop.put_database(saved)
+    shop.work()
+    assert shop.losses(name="shop", limit=2) == [("row", "after gone"), ("row", "booked"), ("row", "gone")]
+    assert [name for _, name in shop.losses(lost="effect")] == ["after back", "after gone", "booked"]
+    assert shop.call("cluster.redo", resource="db", ids=["booked", "first"]).final.error.code == "WRONG_STATE"
+    assert shop.call("cluster.redo", resource="db").value["skipped"] == 2
+    assert (shop.settlements("back"), shop.settlements("gone"), shop.executions()["booked"]) == (1, 0, 0)
+    shop.call("cluster.accept", name="shop", cancel=True)
+    assert (shop.findings(), shop.losses(), len(shop.losses(accepted=True))) == ([], [], 5)
+    shop.call("cluster.redo", resource="db", ids=["booked"])
+    assert shop.executions()["booked"] == 1
+
+
+def test_redo_waits_until_the_source_has_shown_which_rows_are_lost(shop):
+    saved = shop.save_database()
+    shop.order("gone")
+    shop.work()
+    shop.database.failing = 2
+    shop.put_database(saved)
+    shop.work()
+    assert shop.losses() == [("effect", "gone")]
+    job = shop.call("cluster.redo", resource="db")
+    assert not job.done
+    shop.database.failing = 0
+    shop.work()
+    assert shop.executions() == {"first": 1}
+
+
+def test_redo_that_fails_leaves_the_loss_open(shop):
+    saved, ledger = shop.resources["db"].backup(), shop.resources["db"].inner
+    shop.order("lost")
+    shop.work()
+    shop.resources["db"].restore(saved)
+    shop.call("resource.claim", name="db")
+    ledger._apply = lambda *_: failed("no such order")
+    shop.call("cluster.redo", resource="db")
+    assert (state(shop, "lost"), causes(shop)) == ("failed", [("db", "lost-effects")])
+    del ledger._apply
+    shop.call("cluster.redo", resource="db")
+    assert (shop.executions()["lost"], causes(shop)) == (1, [])
+
+
+def test_redone_command_reports_its_success_only_once(shop):
+    shop.kill("n1")
+    shop.on_end = {("db", "credit"): shop.on_end["cards", "credit"]._replace(resource="mail")}
+    shop.work()
+    shop.order("back")
+    lose(shop)
+    assert shop.refused() == {"back": "EFFECT_LOST"}
+    shop.call("cluster.redo", resource="db")
+    shop.work()
+    assert (shop.executions()["back"], shop.settlements("back"), shop.findings()) == (1, 1, [])
+
+
+@pytest.mark.parametrize("cancel", [False, True])
+def test_unfinished_command_of_a_lost_row_waits_for_the_choice_also_after_a_restart(shop, cancel):
+    lose(shop, "gone", resource="cards", in_s=5)
+    shop.order("behind", "cards")
+    shop.kill("n1")
+    shop.work(5)
+    assert shop.executions() == {"first": 1}
+    assert "accept shop --cancel" in shop.call("command.get", id="gone").value["waiting_reason"]
+    assert shop.call("cluster.accept", cancel=cancel).value["commands"] == ["gone"]
+    assert (shop.executions()["gone"], shop.settlements("gone"), shop.settlements("behind")) == (
+        not cancel,
+        not cancel,
+        1,
+    )
+
+
+def test_follow_up_of_a_call_that_outlasts_the_failover_is_held(shop):
+    shop.resources["cards"].hang()
+    lose(shop, "gone", resource="cards")
+    shop.resources["cards"].go_on()
+    shop.work()
+    assert (state(shop, "gone"), shop.settlements("gone")) == ("succeeded", 0)
+    assert shop.losses() == [("row", "after gone"), ("row", "gone")]
+
+
+@pytest.mark.parametrize("outage_ms", range(1000, 1500, 100))
+def test_resource_that_returns_before_the_source_starts_no_command_of_a_lost_row(shop, outage_ms):
+    saved = shop.save_database()
+    shop.call("resource.pause", name="db")
+    shop.order("gone")
+    shop.work()
+    shop.database.failing = 2
+    shop.resources["db"].hang()
+    shop.run_for(outage_ms * SECOND // 1000)
+    shop.call("resource.resume", name="db")
+    shop.database.restore(saved[0])
+    shop.database.failing = 0
+    shop.resources["db"].go_on()
+    shop.work()
+    assert (shop.losses(), state(shop, "gone")) == ([("row", "gone")], "committed")
+
+
+@pytest.mark.slow
+def test_effects_that_were_lost_without_an_error_are_found_below_many_newer_ones(shop):
+    saved = shop.resources["db"].backup()
+    shop.database.batch_rows, names = 1000, [f"lost-{number:03}" for number in range(300)]
+    shop.kill("n1")
+    for name in names:
+        shop.order(name)
+    shop.work(4)
+    shop.resources["db"].restore(saved)
+    for number in range(700):
+        shop.order(f"new-{number}", lane="")
+    shop.work(4)
+    assert shop.losses() == [("effect", name) for name in names]
+    shop.call("cluster.redo", resource="db")
+    assert [name for _, name in shop.resources["db"].store.effects[-300:]] == names
+
+
+def test_records_that_an_earlier_incarnation_may_have_pruned_are_not_missed(shop):
+    shop.order("second")
+    shop.work()
+    del shop.resources["db"].store.first["db", "first"]
+    shop.recover(2)
+    shop.work()
+    assert shop.findings() == []
+
+
+@pytest.mark.parametrize("shop", [{"retention": Retention(10 * SECOND)}], indirect=True)
+def test_open_loss_keeps_its_command_and_a_settled_one_is_forgotten_with_it(shop):
+    names = [f"back-{number:02}" for number in range(20)]
+    for name in names:
+        shop.order(name, lane="")
+    lose(shop)
+    shop.work(15)
+    machine = shop.node("n1").machine
+    assert (list(machine.commands), bool(machine.archive.count)) == (names, True)
+    shop.call("cluster.redo", resource="db", ids=names[::2])
+    sql(shop, "DELETE FROM fencepost_outbox")
+    shop.call("cluster.accept")
+    assert (list(machine.commands), machine.losses.by_number) == (names[::2], {})
+
+
+@pytest.mark.parametrize("shop", [{"retention": Retention(SECOND // 2)}], indirect=True)
+def test_rows_whose_commands_are_forgotten_are_counted(shop):
+    lose(shop, "a", "b", resource="mail")
+    assert "has forgotten 2 rows" in shop.findings()[0].message
+
+
+@pytest.mark.parametrize("shop", [{"level": 5}], indirect=True)
+def test_level_5_stores_only_what_its_release_reads_and_refuses_known_ids_for_good(shop):
+    lose(shop, "gone")
+    record = json.loads(shop.node("n1").applier.cluster.snapshot()[0])["counterparts"]["source shop"]
+    assert list(record) == ["history", "incarnation", "issued", "confirmed", "taken", "disagreements"]
+    assert list(record["disagreements"][0]) == ["loss", "message", "remedy", "evidence", "incarnation", "index"]
+    assert not shop.node("n1").machine.commands["gone"].receipt
+    assert shop.call("cluster.accept", cancel=True).final.error.code == "LEVEL_TOO_LOW"
+    shop.call("cluster.accept")
+    shop.order("gone")
+    shop.work()
+    assert shop.refused() == {"gone": "OPERATION_ID_REUSED"}
+    shop.call("cluster.upgrade")
+    assert shop.losses() == [("effect", "gone")]
+
+
+@pytest.mark.parametrize("shop", [{"level": 4}, {"level": 5}, {}], indirect=True)
+def test_token_of_a_later_incarnation_holds_its_resource_and_deposes_nobody(shop):
+    shop.order("in-the-copy", "mail", lane="", in_s=5)
+    saved, fences = shop.resources["db"].backup(), shop.resources["db"].store.fences
+    fences["db"] = fences["db"]._replace(token=FencingToken(7, 1))
+    shop.order("waits")
+    shop.work()
+    shop.order("other", "mail")
+    shop.work(60)
+    assert (shop.leader().raft.current_term, list(shop.executions())) == (1, ["first", "other"])
+    refused = shop.call("cluster.accept").final.error
+    assert ("a restored copy" in refused.message, "--incarnation 8" in refused.next_step) == (True, True)
+    shop.resources["db"].restore(saved)
+    shop.work(4)
+    assert (sorted(shop.executions()), causes(shop)) == (["first", "in-the-copy", "other", "waits"], [])
+
+
+def test_older_log_holds_the_lanes_of_fenced_resources_and_cannot_be_accepted(shop):
+    saved = shop.save_log()
+    for number in range(30):
+        shop.order(f"old-{number}")
+    shop.work(3)
+    shop.put_log(saved)
+    shop.order("in-lane")
+    shop.order("free", lane="")
+    shop.work()
+    assert shop.call("cluster.accept").final.error.code == "WRONG_STATE"
+    assert (state(shop, "in-lane"), state(shop, "free")) == ("committed", "succeeded")
+    shop.repair(cancel=False)
+    assert state(shop, "in-lane") == "succeeded"
+
+
+def test_log_that_will_halt_takes_no_write_from_its_first_moment_and_says_so_once(shop):
+    saved = shop.save_log()
+    shop.order("later", in_s=100)
+    shop.work()
+    shop.put_log(saved)
+    shop.start("n1")
+    shop.run_until(shop.leader)
+    jobs = [shop.client().propose("write", b'["write","x",1]'), shop.client().submit("direct", resource="mail")]
+    shop.work(4)
+    assert (any(each.done for each in jobs), "direct" in shop.leader().machine.commands) == (False, False)
+    assert [each.cause for each in shop.findings() if each.remedy] == ["disagreement"]
+    assert shop.leader().effects.status()["db"].health.state == "failing"
+
+
+@pytest.mark.parametrize("unfinished", [0, 2])
+def test_table_that_was_handed_over_halts_nothing(shop, unfinished):
+    shop.order("later", lane="", in_s=100)
+    shop.work()
+    shop.kill("n1")
+    sql(
+        shop, f"UPDATE fencepost_source SET cluster = '', history = 'h', serial = serial + 9, unfinished = {unfinished}"
+    )
+    for name in "ab":
+        shop.kill("n1")
+        shop.order(name)
+        shop.work()
+        assert (state(shop, name), causes(shop)) == ("succeeded", [("shop", "disagreement")] * bool(unfinished))
+    assert shop.call("cluster.accept").done
+    assert causes(shop) == []
