@@ -204,9 +204,11 @@ def scratch_postgres() -> Iterator[dict[str, str]]:
     with tempfile.TemporaryDirectory() as folder:
         Path(folder).chmod(0o755)  # The server may run as another user.
         server = PostgresServer(Path(folder))
-        server.options["wal_level"] = "logical"
-        with server:
+        server.start_blocking(wal_level="logical")
+        try:
             yield {"PGHOST": "127.0.0.1", "PGPORT": str(server.port), "PGUSER": "owner"}
+        finally:
+            server.end()
 
 
 def _page(page: Path) -> Any:
