@@ -29,3 +29,8 @@ def findings_of(status: Status) -> list[Finding]:
         history_conflicts=status.history.conflicts,
     )
     return verdicts + assess(facts)
+
+
+def halts_of(status: Status) -> list[Finding]:
+    """The findings for which the cluster has halted. Every resource and source repeats one as its error."""
+    return [each for each in status.findings or () if (each.cause, each.severity) == ("disagreement", Severity.FAILING)]

@@ -6,6 +6,7 @@
       TransportError         frames, handshakes, connections           retry
       ClientError            returned to clients                       refused, retry or unknown
       FenceError             a resource refused the token              refused
+      EffectLost             only the error of a row in a source       refused
 
 Every error says whether the operation may have happened (docs/lifecycle.md), what was tried, and what to do next. Codes
 are stable; ``fencepost explain CODE`` describes each.
@@ -402,6 +403,14 @@ class OperationIdReused(ClientError):
     """The operation id belongs to another command. Nothing was executed for this one."""
 
     code = "OPERATION_ID_REUSED"
+    outcome = Outcome.REFUSED
+    exit_code = 6
+
+
+class EffectLost(FencepostError):
+    """The error of a source's row whose command has succeeded, but whose effect the resource has lost since."""
+
+    code = "EFFECT_LOST"
     outcome = Outcome.REFUSED
     exit_code = 6
 

@@ -8,9 +8,10 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from ...base.errors import EffectLost
 from .on_end import is_follow_up_id
 
-EFFECT_LOST = "EFFECT_LOST"
+EFFECT_LOST = EffectLost.code
 """The code in the error of a row that has come back, and whose command waits to be executed again."""
 
 

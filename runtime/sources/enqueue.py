@@ -19,7 +19,7 @@ from ...transport.client.command import Command, converted
 from ..operation_ids import new_operation_id
 from .drivers import Database, Steps, run, run_async
 from .rows import command_of
-from .table import ADDED_COLUMNS, CANCELLATION, POSTGRES_ADDED, SQLITE_ADDED, Row
+from .table import ADDED_COLUMNS, CANCELLATION, POSTGRES_ADDED, SQLITE_ADDED, Row, how_to_create
 
 _COLUMNS = ("operation_id", "resource", "effect", "lane", "payload")
 _TYPES = {"payload": "json", "not_before": "timestamptz", "deadline": "timestamptz", "metadata": "json"}
@@ -157,7 +157,7 @@ def _insert(command: codec.Command, database: Database) -> Steps[str]:
         elif needed:
             raise ConfigurationError(
                 "there is no table fencepost_outbox with the columns not_before, deadline and metadata",
-                next_step="fencepost source init NAME --config FILE",
+                next_step=how_to_create("NAME"),
             )
     marks = ("?" if database.sqlite or name not in _TYPES else f"CAST(? AS text)::{_TYPES[name]}" for name in row)
     yield f"INSERT INTO fencepost_outbox ({', '.join(row)}) VALUES ({', '.join(marks)})", [*row.values()]

@@ -262,7 +262,14 @@ def needs_migration(name: str, added: Sequence[Sequence[Any]]) -> bool:
 
 
 def not_initialised(name: str, why: object) -> ConfigurationError:
-    return ConfigurationError(f"source {name!r}: {why}", next_step=f"fencepost source init {name} --config FILE")
+    return ConfigurationError(f"source {name!r}: {why}", next_step=how_to_create(name))
+
+
+def how_to_create(name: str) -> str:
+    return (
+        "apply your migrations, start with create_tables=True, or for nodes with a configuration file run  "
+        f"fencepost source init {name} --config FILE"
+    )
 
 
 class Table(Protocol):

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import json
+import re
+import shutil
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import Result
 
+from fencepost import enqueue
+from fencepost.api.findings import halts_of
 from fencepost.cli.commands.cluster.losses import TABLE_ROWS
 
-from .nodes import Cluster
+from ..waiting import eventually
+from .nodes import LEDGER, Cluster
 from .running import run
 
 ROW = {"lost": "row", "name": "shop", "resource": "bank", "effect": "pay", "lane": "a", "state": "committed"}
@@ -58,7 +67,7 @@ def test_redo_prints_what_runs_again_and_what_does_not(cluster: Cluster) -> None
     assert cli(cluster, "redo", "ledger", "a", "b", "--note", "failover").stdout.splitlines() == [
         "runs again: a",
         "and 2 more",
-        "skipped: 2 whose rows are lost too; see fencepost cluster losses ledger",
+        "skipped: 2 with a lost row or a newer follow-up; see fencepost cluster losses ledger",
     ]
     (sent,) = cluster.tap.sent("cluster.redo")
     assert (sent["resource"], list(sent["ids"]), sent["note"]) == ("ledger", ["a", "b"], "failover")
@@ -77,3 +86,31 @@ def test_cancel_is_not_sent_to_a_leader_that_might_ignore_it(cluster: Cluster) -
     result = cli(cluster, "accept", "--cancel")
     assert (result.exit_code, "LEVEL_TOO_LOW" in result.stderr, cluster.tap.sent("cluster.accept")) == (6, True, [])
     assert cli(cluster, "accept").exit_code == 0
+
+
+@pytest.mark.slow
+def test_halt_is_explained_once_and_fails_every_resource(tmp_path: Path) -> None:
+    shop = Cluster(tmp_path, definitions=f'{LEDGER}[sources.shop]\nkind = "sqlite"\npath = "shop.db"\n')
+    (tmp_path / "shop.db").touch()
+    assert run("source", "init", "shop", "--config", str(tmp_path / "n1.toml")).exit_code == 0
+    with shop, closing(sqlite3.connect(tmp_path / "shop.db", timeout=30)) as database:
+        with database:
+            enqueue(database, "ledger", "credit", {}, not_before=timedelta(days=1))
+        eventually(
+            lambda: not database.execute("SELECT 1 FROM fencepost_outbox").fetchall(),
+            within_s=30,
+            what="the row is taken",
+        )
+        shop.stop("n1")
+        shutil.rmtree(tmp_path / "n1")
+        shop.start("n1")
+        shop.do(shop.nodes["n1"].loop.campaign)
+        to = ("--endpoints", shop.endpoints)
+        eventually(lambda: "ledger failing, shop failing" in run("status", *to).stdout, within_s=30, what="the halt")
+        (halt,) = halts_of(shop.client.status())
+        for shown in (run("status", *to).stdout, run("check", "health", *to).stdout):
+            assert (shown.count(halt.message), shown.count("cluster recover")) == (1, 1), shown
+            assert "the cluster has halted" in shown
+            assert re.search(r"cluster recover .* --incarnation 2$", shown, re.MULTILINE)
+        assert run("check", "health", "ledger", *to).exit_code == 8
+        assert run("resource", "claim", "ledger", *to).exit_code == 4

@@ -25,7 +25,7 @@ _note_option = click.option("--note", default="", help="The reason, for the log 
 
 
 @subcommand(
-    examples=("fencepost cluster losses", "fencepost cluster losses ledger --lost row -o jsonl"),
+    examples=("fencepost cluster losses", "fencepost cluster losses ledger --lost effect -o json"),
     short_help="List the commands whose rows or effects a database has lost.",
     help="List the commands whose rows, cancellations or effects the source or resource NAME has lost, or those of "
     "all. A held command does not start until you run 'cluster accept'. 'cluster redo' repairs lost effects.",
@@ -89,7 +89,8 @@ def _note(row: LostCommand) -> str:
     examples=("fencepost cluster redo ledger --note 'failover at 03:10'", "fencepost cluster redo ledger -o json"),
     short_help="Execute the commands again whose effects a resource has lost.",
     help="Execute the commands again that had succeeded, and whose effects RESOURCE has lost. Each keeps its id and "
-    "goes to the end of its lane. A command whose row is lost too is skipped, unless you give its ID.",
+    "goes to the end of its lane. Unless you give its ID, a command is skipped if its row is lost too, or if it is "
+    "a follow-up that a newer one has replaced.",
 )
 @click.argument("resource", shell_complete=resource_names)
 @click.argument("ids", nargs=-1, metavar="[ID]...")
@@ -98,7 +99,8 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
     body = session.ask(RedoEffects(resource, ids, note))
     lines = _id_lines("runs again", body.commands, body.redone)
     if body.skipped:
-        lines.append(f"skipped: {body.skipped:,} whose rows are lost too; see {suggested('cluster losses', resource)}")
+        which = suggested("cluster losses", resource)
+        lines.append(f"skipped: {body.skipped:,} with a lost row or a newer follow-up; see {which}")
     session.render.show_text("ClusterRedo", to_wire(body), lines or ["there is nothing to redo"])
 
 

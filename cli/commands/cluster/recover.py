@@ -132,8 +132,8 @@ def consequences(plan: RecoveryPlan) -> list[str]:
     elif not before.is_voter(node):
         found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
     lost = f"everything after index {plan.last_index} is lost, including acknowledged commands"
-    found.append(f"{lost} held only by {', '.join(others)}" if others else lost)
-    if plan.last_index > plan.commit_index:
+    found.append(f"{lost} held only by {', '.join(others)}" if others else f"{lost} of a newer copy")
+    if plan.last_index > plan.commit_index and (others or before.retired):
         first, last = plan.commit_index + 1, plan.last_index
         which = f"entry {last} was" if first == last else f"entries {first} to {last} were"
         found.append(

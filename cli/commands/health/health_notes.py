@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ....api.findings import findings_of
+from ....api.findings import findings_of, halts_of
 from ....api.status import Status
 from ....base.values import UNPRINTABLE, suggested
 from ....outbox.status import Finding, Health, HealthState, Severity, deciding
@@ -13,6 +13,8 @@ from ....raft.reports import Pause
 from ...output import Renderer
 
 _ERROR_LENGTH_MAX = 600
+_WITH_STEPS = ("disagreement", "lost-effects")
+"""The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
 
 
 class Reading(NamedTuple):
@@ -24,6 +26,8 @@ class Reading(NamedTuple):
     health: Health | None = None
     pause: Pause | None = None
     defined: bool = True
+    halted: bool = False
+    """Whether the subject fails only because the cluster has halted, which another subject's finding explains."""
 
     @property
     def cause(self) -> Finding | None:
@@ -31,6 +35,8 @@ class Reading(NamedTuple):
 
     @property
     def state(self) -> str:
+        if self.halted:
+            return HealthState.FAILING
         return self.cause.state if self.cause else HealthState.OK if self.health or not self.defined else "unknown"
 
     @property
@@ -45,6 +51,8 @@ class Reading(NamedTuple):
         """Describe the health state, when it began, and its reason."""
         if pause := self.pause:
             return f"paused {render.time(pause.since_ns)} by {pause.by}" + (f": {pause.note!r}" if pause.note else "")
+        if self.halted:
+            return "failing, because the cluster has halted"
         if not self.defined:
             return _printable(self.cause.message) if self.cause else "ok"
         if (health := self.health) is None:
@@ -57,7 +65,7 @@ class Reading(NamedTuple):
         return text
 
     def details(self, render: Renderer) -> Iterator[str]:
-        if health := self.health:
+        if (health := self.health) and not self.halted:
             facts = [f"{health.error_rate:.0%} errors in the last minute"] if health.error_rate else []
             if health.oldest_ns:
                 facts.append(f"the oldest, {health.oldest_id or 'a row'}, was due {render.time(health.oldest_ns)}")
@@ -68,7 +76,12 @@ class Reading(NamedTuple):
         if self.pause:
             yield f"to continue, run:  {suggested('resource resume', self.name)}"
         elif self.cause and self.cause.remedy:
-            yield f"remedy: {UNPRINTABLE.sub(' ', self.cause.remedy)}"
+            yield f"remedy: {_remedy(self.cause)}"
+
+
+def _remedy(finding: Finding) -> str:
+    text = UNPRINTABLE.sub(" ", finding.remedy)
+    return text.replace("; ", "\n    ") if finding.cause in _WITH_STEPS else text
 
 
 def _printable(text: str) -> str:
@@ -82,7 +95,12 @@ def of_all(status: Status) -> list[Reading]:
         found.setdefault((finding.subject, finding.name), []).append(finding)
     defined = [(("resource", name), each.health, each.pause) for name, each in sorted(status.resources.items())]
     defined += [(("source", name), each.health, None) for name, each in status.sources.items()]
-    readings = [Reading(*key, found.pop(key, []), health, pause) for key, health, pause in defined]
+    readings, halts = [], halts_of(status)
+    for key, health, pause in defined:
+        halted = health and any(
+            each.message == health.last_error and (each.subject, each.name) != key for each in halts
+        )
+        readings.append(Reading(*key, found.pop(key, []), health, pause, halted=bool(halted)))
     return readings + [Reading(*key, findings, defined=False) for key, findings in found.items()]
 
 
@@ -92,7 +110,7 @@ def of_resources(status: Status) -> list[Reading]:
 
 def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
     for each in readings:
-        if each.cause:
+        if each.cause or each.halted:
             yield f"{each.subject} {each.name}: {each.summary(render)}"
             yield from (f"  {line}" for line in each.details(render))
 
@@ -103,10 +121,12 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
         for each in reading.findings:
             if remedies or each is not reading.cause:
                 what = "remedy" if each is reading.cause else _printable(each.message)
-                yield f"{each.subject} {each.name}: {what}:  {UNPRINTABLE.sub(' ', each.remedy)}".removesuffix(":  ")
+                yield f"{each.subject} {each.name}: {what}:  {_remedy(each)}".removesuffix(":  ")
 
 
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:
+    if halts_of(status):
+        yield "the cluster has halted: it executes nothing, and refuses the writes of clients"
     if readings := of_all(status):
         yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)
     yield from trouble_lines(readings, render)

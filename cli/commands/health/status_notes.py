@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from ....api.cluster import Election
+from ....api.findings import halts_of
 from ....api.method import to_wire
 from ....api.status import SourceStatus, Status
 from ....base.settings import format_duration
@@ -44,7 +45,11 @@ _SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
 def node_notes(status: Status) -> Iterator[str]:
     if status.history.excluded:
         yield "excluded: it does not vote or lead"
-    yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
+    if halts := tuple(each.message for each in halts_of(status)):
+        yield "halted"
+    for name, each in status.resources.items():
+        if each.last_error and not each.last_error.startswith(halts):
+            yield f"{name}: {each.last_error}"
     yield from status.configuration.problems
     if status.snapshot_error:
         yield f"its log is not compacted, because {status.snapshot_error}: fencepost explain SNAPSHOT_FAILED"
@@ -107,6 +112,8 @@ def _next_step(lane: BlockedLane) -> str:
         return f"its cancellation was requested, so give it up:  {suggested('command discard', lane.id)}"
     if lane.reason == "dead":
         return f"discard it, or fix the cause and run:  {suggested('command redrive', lane.id)}"
+    if lane.reason == "held":
+        return f"see what it waits for:  {suggested('command show', lane.id)}"
     if lane.reason == "unknown-effect":
         return f"define the effect, or run:  {suggested('command cancel', lane.id)}"
     return ""

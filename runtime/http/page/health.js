@@ -9,9 +9,12 @@ const BLOCKED_BECAUSE = {
   "in-doubt": "is in doubt",
   dead: "is a dead letter",
   "unknown-effect": "has an effect that the leader does not define",
+  held: "is held",
   expired: "is past its deadline",
   retrying: "is being retried",
 };
+
+const isHalt = ({ cause, severity }) => cause === "disagreement" && severity === "failing";
 
 /**
  * Adds `up`, `leader` (a status, if it holds its lease), `best` (the best informed status), the lists `resources` and
@@ -24,7 +27,8 @@ export function assess(body) {
   const supersedes = (other, node) => other.term > node.term && !node.history?.conflicts?.[other.node_id];
   const leader = up.find((node) => node.confirmed && !up.some((other) => supersedes(other, node)));
   const best = leader ?? up[0];
-  const [resources, sources] = [best.resources, best.sources ?? {}].map((each) => withHealth(each, leader));
+  const [resources, sources] = [best.resources, best.sources ?? {}]
+    .map((each) => withHealth(each, leader, best.findings.filter(isHalt)));
   const cluster = { ...body, nodes, up, leader, best, resources, sources };
   const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...nodeFindings(cluster)]
     // Copies, because findings share elements and an element has one parent.
@@ -37,14 +41,16 @@ export function assess(body) {
 }
 
 /** Resources or sources as a list, worst first. Each has a `name` and a `health`. */
-function withHealth(byName, leader) {
+function withHealth(byName, leader, halts) {
   const rank = ({ health }) => Object.keys(HEALTH_TONES).indexOf(health.state);
-  return Object.entries(byName).map(([name, each]) => ({ ...each, name, health: healthOf(each, leader) }))
+  return Object.entries(byName).map(([name, each]) => ({ ...each, name, health: healthOf(each, leader, halts) }))
     .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name));
 }
 
-function healthOf({ health, pause, activation, state = activation, last_error }, leader) {
+function healthOf({ health, pause, activation, state = activation, last_error }, leader, halts) {
   if (pause) return { ...health, state: "paused", since_ns: pause.since_ns };
+  // The list of findings explains a halt once.
+  if (halts.some((each) => each.message === health?.last_error)) health = { ...health, last_error: "" };
   if (health) return { ...health, stale: health.stale || !leader };
   // Only a leader takes readings, and not if it runs an older version.
   return { state: state === "unavailable" ? "failing" : "unknown", last_error };
@@ -94,12 +100,17 @@ function* healthFindings({ leader, best, resources, sources }) {
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
     const list = (text) => [who, " has ", link(text, "commands", { resource: name, state: cause }), "."];
     const show = command && [" ", link("Show the command", "command", { id: command })];
-    if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);
+    const next = remedy && [muted(" Next step: "), remedy];
+    const losses = [" ", link("List the losses", "losses", {})];
+    if (isHalt({ cause, severity })) yield [h("b", "The cluster has halted: "), `${message}.`, next];
+    else if (cause === "lost-effects") yield [who, `: ${message}.`, losses];
+    else if (cause === "disagreement" && remedy.includes("cluster losses")) yield [who, `: ${message}.`, losses];
+    else if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);
     else if (cause === "dead") yield list(card ? plural(card.dead, "dead letter") : message);
     else if (cause === "refused-rows") yield [who, ` has ${message}.`];
     // The card shows this finding's message and remedy.
     else if (cause === "paused" || card?.health.last_error === message) yield [who, ` is ${severity}.`, show];
-    else yield [who, `: ${shorten(message)}.`, show || (remedy && [muted(" Next step: "), remedy])];
+    else yield [who, `: ${shorten(message)}.`, show || next];
   }
   for (const { name, health, activation } of leader ? resources : []) {
     if (health.state === "ok" && activation !== "active") yield [code(name), " is not active."];

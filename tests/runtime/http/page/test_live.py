@@ -226,3 +226,40 @@ async def test_scheduled_commands_have_their_own_tab_and_due_time(page, site):
     await shows(page, "always-in-doubt", ".list")
     await expect(page.locator(".list")).not_to_contain_text("reminder")
     await site.client.cancel("reminder")
+
+
+async def test_losses_are_paged_past_an_empty_page_and_fit_a_phone(page, site):
+    async def answer(route):
+        cursor = re.search(r"cursor=(\d+)", route.request.url)
+        start, end, following = {None: (0, 0, "1"), "1": (0, 50, "2"), "2": (50, 51, None)}[cursor and cursor[1]]
+        row = {"lost": "row", "name": "shop", "resource": "mail", "effect": "send", "state": "committed", "held": True}
+        rows = [row | {"id": f"{MARKUP}-{number}"} for number in range(start, end)]
+        await route.fulfill(json={"commands": rows, "next_cursor": following})
+
+    await page.set_viewport_size({"width": 360, "height": 700})
+    await visit(page, site, "losses", name="shop", lost="row", accepted="true")
+    await shows(page, "No losses found")
+    await page.route("**/v1/losses?*", answer)
+    await expect(page.locator("tbody tr")).to_have_count(50)
+    await page.get_by_role("link", name="Next").click()
+    await expect(page.locator("tbody tr")).to_contain_text([f"{MARKUP}-50"])
+    assert await page.evaluate("document.documentElement.scrollWidth") <= 360
+
+
+async def test_a_halt_is_explained_once(page, site):
+    async def halted(route):
+        body = await (await route.fetch()).json()
+        halt = {"subject": "source", "name": "shop", "severity": "failing", "cause": "disagreement"}
+        for node in body["nodes"]:
+            node["findings"] = [halt | {"message": "an older copy", "remedy": "put it back"}]
+            for each in (*node["resources"].values(), *node["sources"].values()):
+                each["health"] = {"state": "failing", "last_error": "an older copy", "remedy": "put it back"}
+        await route.fulfill(json=body)
+
+    await visit(page, site, "cluster")
+    await shows(page, "Resources")
+    await page.route("**/v1/cluster?*", halted)
+    await shows(page, "The cluster has halted")
+    text = await page.locator("main").inner_text()
+    await page.unroute_all(behavior="wait")
+    assert (text.count("an older copy"), text.count("put it back")) == (1, 1)
