@@ -52,7 +52,7 @@ def would_be_kept(incarnation: int, index: int, forgotten: tuple[int, int]) -> b
     """Whether a ledger that has dropped its records up to ``forgotten`` would still have that of this command."""
     # Log indexes are comparable only within one incarnation. After a restore we cannot tell in which incarnation the
     # earlier attempts were made, so the command's record may have had any position.
-    return forgotten == NOTHING_FORGOTTEN or (incarnation == FIRST_INCARNATION and index > forgotten[1])
+    return forgotten == NOTHING_FORGOTTEN or (incarnation == FIRST_INCARNATION and (incarnation, index) > forgotten)
 
 
 class Lookup(NamedTuple):

@@ -37,9 +37,9 @@ everywhere = pytest.mark.parametrize("place", [in_node, through_worker, as_kind]
 both = using("sqlite:sqlite3", "postgres:session+psycopg")
 
 
-async def found(resource, names, incarnation=1):
+async def found(resource, names):
     assert resource._has_ledger
-    return " ".join(await resource._look_up_successes([Success(name, "l", incarnation, ord(name)) for name in names]))
+    return " ".join(await resource._look_up_successes([Success(name, "l", 1, ord(name)) for name in names]))
 
 
 @using(*DRIVERS)
@@ -106,6 +106,12 @@ async def test_records_that_an_ordered_lane_has_dropped_are_not_lost(bank):
     assert (await outcome_of(resource, attempt("c", ord("x"), lane="l", payload=b"{}"), RESTORED)).replayed
     await apply(resource, "yz", RESTORED)
     assert await resource._look_up_successes([Success("c", "l", 2, ord("x"))]) == ["unknown"]
+
+
+@using("postgres:asyncpg")
+async def test_a_record_from_before_a_restore_may_be_dropped_at_a_lower_index(bank):
+    resource = await apply(await as_kind(bank, dedupe="ordered-lane", lane_results=2), "z")
+    assert await found(await apply(resource, "abc", RESTORED), "z") == "unknown"
 
 
 @using("postgres:session+psycopg")
