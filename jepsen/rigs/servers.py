@@ -121,25 +121,33 @@ class Server:
 
 class PostgresServer(Server):
     """A PostgreSQL server with superuser ``owner``, database ``postgres`` and no password. The system account ``user``
-    must be able to enter the server's folder.
+    must be able to enter the server's folder. With ``primary``, it is a streaming standby of that server.
     """
 
     name = "postgres"
     user = "postgres" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
     crash_signal = signal.SIGQUIT  # Unlike SIGKILL, SIGQUIT also ends the postmaster's children.
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, primary: PostgresServer | None = None) -> None:
         super().__init__(folder)
-        self.url = f"postgresql://owner@127.0.0.1:{self.port}/postgres"
         self.data = folder.absolute() / "postgres"
-        self.data.mkdir(parents=True)
-        initdb = [find_program("initdb", package="postgresql"), "-D", str(self.data), "-U", "owner"]
-        initdb += ["--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync"]
+        self.data.mkdir(mode=0o700, parents=True)
         if self.user is not None:
             shutil.chown(self.data, self.user)
-        made = subprocess.run(self._as_user(initdb), capture_output=True, cwd="/")
+        if primary is None:
+            self._create("initdb", "--username=owner", "--auth=trust", "--encoding=UTF8", "--locale=C")
+        else:
+            self._create("pg_basebackup", f"--dbname={primary.url}", "--write-recovery-conf", "--checkpoint=fast")
+
+    @property
+    def url(self) -> str:
+        return f"postgresql://owner@127.0.0.1:{self.port}/postgres"
+
+    def _create(self, program: str, *arguments: str) -> None:
+        command = [find_program(program, package="postgresql"), "-D", str(self.data), "--no-sync", *arguments]
+        made = subprocess.run(self._as_user(command), capture_output=True, cwd="/")
         if made.returncode:
-            raise ConfigurationError(f"initdb failed: {made.stderr.decode(errors='replace').strip()}")
+            raise ConfigurationError(f"{program} failed: {made.stderr.decode(errors='replace').strip()}")
 
     def command(self) -> list[str]:
         settings = {"port": self.port, "listen_addresses": "127.0.0.1", "unix_socket_directories": "", **self.options}

@@ -19,7 +19,7 @@ from pathlib import Path
 from ...cluster.local import end_with_parent
 from .processes import Product, Stuck
 from .rules import Violation
-from .run import DRAWN_LOADS, EVENTS, draw, run, total_loss
+from .run import DRAWN_LOADS, EVENTS, draw, failover_series, run, total_loss
 from .site import DATABASES, FORMS, Plan
 
 
@@ -35,12 +35,14 @@ def _parser() -> argparse.ArgumentParser:
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--seeds", nargs="+", type=seed_range, help="such as 7 10..20; by default 1..4")
     which.add_argument("--minutes", type=float, help="start new seeds for this long")
-    parser.add_argument("--workers", type=int, default=4, help="the number of seeds that run at once")
+    parser.add_argument("--workers", type=int, help="the number of seeds that run at once: 4, or 1 with --failovers")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that has the release to be judged")
     parser.add_argument("--plain", action="store_true", help="rely on check health without --strict")
     parser.add_argument("--out", type=Path, default=Path("build/judge"), help="where the folders of the runs go")
     parser.add_argument("--keep", action="store_true", help="also keep the folders of seeds that pass")
-    parser.add_argument("--total-loss", type=int, metavar="ORDERS", help="lose all disks during this many orders")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--failovers", type=int, metavar="COUNT", help="promote this many standbys under load")
+    mode.add_argument("--total-loss", type=int, metavar="ORDERS", help="lose all disks during this many orders")
     fixed = parser.add_argument_group("instead of what the seed chooses")
     fixed.add_argument("--form", choices=FORMS)
     fixed.add_argument("--database", choices=DATABASES)
@@ -57,7 +59,12 @@ def _plans(options: argparse.Namespace) -> Iterator[Plan]:
     given = vars(options)
     fixed = {name: given[name] for name in ("form", "database", "load", "events") if given[name] is not None}
     for seed in seeds:
-        yield total_loss(seed, options.total_loss, **fixed) if options.total_loss else draw(seed, **fixed)
+        if options.total_loss:
+            yield total_loss(seed, options.total_loss, **fixed)
+        elif options.failovers:
+            yield failover_series(seed, options.failovers, **fixed)
+        else:
+            yield draw(seed, **fixed)
 
 
 def _passes(plan: Plan, product: Product, out: Path, keep: bool) -> bool:
@@ -68,7 +75,7 @@ def _passes(plan: Plan, product: Product, out: Path, keep: bool) -> bool:
         reason = error if isinstance(error, Violation | Stuck) else traceback.format_exc()
         print(f"{plan}: FAILED after {time.monotonic() - began:.0f} s: {reason}\n  {folder / 'judge.log'}", flush=True)
         return False
-    print(f"{plan}: ok in {time.monotonic() - began:.0f} s ({summary})", flush=True)
+    print(f"{plan}: ok in {time.monotonic() - began:.0f} s: {summary}", flush=True)
     if not keep:
         shutil.rmtree(folder)
     return True
@@ -80,11 +87,12 @@ def main() -> int:
     if product.lacks:
         print(f"this release lacks {', '.join(product.lacks)}; the shop does without", flush=True)
     options.out.mkdir(parents=True, exist_ok=True)
+    workers = options.workers or (1 if options.failovers else 4)
     runs: list[Future[bool]] = []
-    with ProcessPoolExecutor(options.workers, get_context("fork"), end_with_parent, (os.getpid(),)) as pool:
+    with ProcessPoolExecutor(workers, get_context("fork"), end_with_parent, (os.getpid(),)) as pool:
         for plan in _plans(options):
             runs.append(pool.submit(_passes, plan, product, options.out, options.keep))
-            if len(running := [each for each in runs if not each.done()]) >= options.workers:
+            if len(running := [each for each in runs if not each.done()]) >= workers:
                 wait(running, return_when=FIRST_COMPLETED)
     passed = sum(each.result() for each in runs)
     print(f"{passed} of {len(runs)} seeds passed")

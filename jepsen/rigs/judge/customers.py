@@ -9,24 +9,28 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from http.client import HTTPConnection, HTTPException
 from typing import Any
 
 from .rules import Order
 
+CATCH_UP_S = 0.5
+"""The customers make up for a delay of this length, so that a slow request does not lower their rate."""
+
 
 class Customers:
-    def __init__(self, ports: list[int], seed: int, count: int) -> None:
+    def __init__(self, ports: list[int], seed: int, count: int, at_once: int = 1) -> None:
         self.names = [f"customer{number}" for number in range(count)]
         self.orders: dict[int, Order] = {}
         self.limit = math.inf
         """Customers stop ordering by themselves at this number of orders."""
-        self.turn = threading.RLock()
-        """Held during a request. Others may hold it to keep the customers waiting."""
+        self.turn: AbstractContextManager[object] = threading.RLock() if at_once == 1 else nullcontext()
+        """If the customers come one at a time, each holds this during a request. Others hold it to make them wait."""
+        self._at_once = at_once
+        self._tickets = threading.Lock()
         self._ports = list(ports)
         self._random = random.Random(f"customers {seed}")
-        self._cancel_at: dict[int, float] = {}
 
     def post(self, view: str, **arguments: object) -> bool:
         """Whether the shop confirmed the request. A request that may have arrived is not repeated."""
@@ -45,10 +49,12 @@ class Customers:
     def place(self, customer: str = "", *, in_s: float = 0, declined: bool = False, abandoned: bool = False) -> Order:
         """Place an order, by default for the first customer. The shop rolls an abandoned one back."""
         with self.turn:
-            now = time.time()
-            order = Order(len(self.orders) + 1, customer or self.names[0], now, declined, now + in_s if in_s else None)
-            self.orders[order.ticket] = order
-            order.confirmed = self.post("place", order=_form(order), abandoned=abandoned) and not abandoned
+            with self._tickets:
+                ticket, now = len(self.orders) + 1, time.time()
+                order = Order(ticket, customer or self.names[0], now, declined, now + in_s if in_s else None)
+                self.orders[ticket] = order
+            confirmed = self.post("place", order=_form(order), abandoned=abandoned) and not abandoned
+            order.answered_at, order.confirmed = time.time(), confirmed
             return order
 
     def submit(self, order: Order, *commands: str) -> bool:
@@ -63,32 +69,34 @@ class Customers:
     @contextmanager
     def shopping(self, pause_s: float) -> Iterator[None]:
         closed = threading.Event()
-        with ThreadPoolExecutor(1) as thread:
-            done = thread.submit(self._shop, pause_s, closed)
+        with ThreadPoolExecutor(self._at_once) as threads:
+            queues = [threads.submit(self._shop, pause_s * self._at_once, closed) for _ in range(self._at_once)]
             try:
                 yield
             finally:
                 closed.set()
-                done.result()
+                for queue in queues:
+                    queue.result()
 
     def _shop(self, pause_s: float, closed: threading.Event) -> None:
-        next_at = 0.0
-        while not closed.wait(min(pause_s, 0.1)):
+        next_at = time.time()
+        cancel_at: dict[int, float] = {}
+        while not closed.wait(min(next_at - time.time(), 0.1) if len(self.orders) < self.limit else 0.1):
             now = time.time()
-            for ticket in [ticket for ticket, at in self._cancel_at.items() if at <= now]:
-                del self._cancel_at[ticket]
+            for ticket in [ticket for ticket, at in cancel_at.items() if at <= now]:
+                del cancel_at[ticket]
                 self.cancel(self.orders[ticket])
             if now >= next_at and len(self.orders) < self.limit:
-                next_at = now + pause_s
-                self._order_something()
+                next_at = max(next_at, now - CATCH_UP_S) + pause_s
+                self._order_something(cancel_at)
 
-    def _order_something(self) -> None:
+    def _order_something(self, cancel_at: dict[int, float]) -> None:
         draw = self._random.random
         in_s = 2 + 4 * draw() if draw() < 0.3 else 0
         order = self.place(self._random.choice(self.names), in_s=in_s, declined=draw() < 0.05, abandoned=draw() < 0.03)
         if order.confirmed and draw() < (0.6 if in_s else 0.05):
             # The cancellation comes at once, in good time, or in a race with the charge.
-            self._cancel_at[order.ticket] = order.placed_at + in_s * self._random.choice([0, 0.5, 0.8, 1])
+            cancel_at[order.ticket] = order.placed_at + in_s * self._random.choice([0, 0.5, 0.8, 1])
 
 
 def _form(order: Order) -> dict[str, Any]:

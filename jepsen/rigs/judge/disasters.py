@@ -1,22 +1,25 @@
-"""Events in which the log or the database goes back in time, and the manual's way out of each."""
+"""Events in which the log goes back in time or is overtaken by a copy, and the printed way out of each."""
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
+from ....runtime.config.cluster_files import client_address
 from .forms import Cluster
-from .incidents import HANDLERS, burst
-from .rules import FINAL, Exemption, Work
+from .incidents import burst
+from .rules import FINAL, Exemption, Violation, Work
 from .site import LOOK_EVERY_S, Site
 
 WINDOW = 150
 """How many orders a rush may be ahead of their charges."""
 
 
-def _move_on_from(site: Site, copy: Callable[[], None]) -> set[int]:
+def move_on_from(site: Site, copy: Callable[[], None]) -> set[int]:
     """Take a copy, and then do each kind of work that it lacks. Returns the orders whose charges ended before it."""
     ended = _ended_charges(site)
     withdrawn = site.customers.place(in_s=12)
@@ -35,41 +38,34 @@ def _move_on_from(site: Site, copy: Callable[[], None]) -> set[int]:
 
 
 def empty_disk(site: Site) -> None:
-    _start_on_wrong_volumes(site, _move_on_from(site, partial(_back_up, site)), older=False)
+    _repair_wrong_volumes(site, older=False)
 
 
 def older_copy(site: Site) -> None:
-    def copy() -> None:
-        _back_up(site)
-        site.processes.signal(signal.SIGSTOP, *site.form.node_hosts)
-        site.processes.supervise(0.2)
-        for node in site.form.nodes:
-            shutil.copytree(site.folder / node, site.folder / f"{node}.older")
-        site.processes.signal(signal.SIGCONT, *site.form.node_hosts)
-
-    _start_on_wrong_volumes(site, _move_on_from(site, copy), older=True)
+    _repair_wrong_volumes(site, older=True)
 
 
-def _start_on_wrong_volumes(site: Site, ended_before_copy: set[int], *, older: bool) -> None:
-    """One node of three is replaced. For all nodes, see "When the log and a database disagree" in docs/backup.md."""
+def accept_empty_disks(site: Site) -> None:
+    _accept_wrong_volumes(site, older=False)
+
+
+def accept_older_copies(site: Site) -> None:
+    _accept_wrong_volumes(site, older=True)
+
+
+def _repair_wrong_volumes(site: Site, *, older: bool) -> None:
+    """One node of three is replaced. If all nodes are hit, they get their volumes back or a backup is restored."""
     form, folder = site.form, site.folder
     nodes, hosts = form.nodes, form.node_hosts
     if isinstance(form, Cluster) and site.random.random() < 0.4:
         nodes = hosts = [site.random.choice(nodes)]
-    site.note(f"it hits {', '.join(nodes)}")
-    site.processes.stop(*hosts)
-    for node in nodes:
-        (folder / node).rename(folder / f"{node}.right")
-        if older:
-            (folder / f"{node}.older").rename(folder / node)
-    form.start(*hosts, may_refuse=True)
-    site.customers.place()
+    ended = _start_on_wrong_volumes(site, nodes, hosts, older=older)
     alarm = site.await_alarm(8)
     if isinstance(form, Cluster) and len(nodes) == 1:
         form.replace(*nodes)
     elif alarm and site.random.random() < 0.5:
         site.note("the right volumes are gone")
-        _begin_incarnation(site, ended_before_copy, recover=older and len(nodes) == 1)
+        _begin_incarnation(site, ended)
     elif alarm:
         site.note("operator: mount the right volumes")
         site.processes.stop(*hosts)
@@ -77,15 +73,94 @@ def _start_on_wrong_volumes(site: Site, ended_before_copy: set[int], *, older: b
             shutil.rmtree(folder / node, ignore_errors=True)
             (folder / f"{node}.right").rename(folder / node)
         form.start(*hosts)
-    for spare in [*folder.glob("*.right"), *folder.glob("*.older")]:
-        shutil.rmtree(spare)
+
+
+def _accept_wrong_volumes(site: Site, *, older: bool) -> None:
+    """The right volumes of all nodes are gone for good."""
+    _accept(site, _start_on_wrong_volumes(site, site.form.nodes, site.form.node_hosts, older=older), empty=not older)
+
+
+def _start_on_wrong_volumes(site: Site, nodes: list[str], hosts: list[str], *, older: bool) -> set[int]:
+    """Returns the orders whose charges ended before the backup and the older copies were taken."""
+    folder = site.folder
+
+    def copy() -> None:
+        _back_up(site)
+        if older:
+            site.processes.signal(signal.SIGSTOP, *site.form.node_hosts)
+            site.processes.supervise(0.2)
+            for node in nodes:
+                shutil.copytree(folder / node, folder / f"{node}.older")
+            site.processes.signal(signal.SIGCONT, *site.form.node_hosts)
+
+    ended = move_on_from(site, copy)
+    site.note(f"it hits {', '.join(nodes)}")
+    site.processes.stop(*hosts)
+    for node in nodes:
+        shutil.rmtree(folder / f"{node}.right", ignore_errors=True)
+        (folder / node).rename(folder / f"{node}.right")
+        if older:
+            (folder / f"{node}.older").rename(folder / node)
+    site.form.start(*hosts, may_refuse=True)
+    site.customers.place()
+    return ended
+
+
+def _accept(site: Site, ended: set[int], *, empty: bool = False) -> None:
+    """Try ``cluster accept``. If it refuses, or ``Node.single`` refuses to start, do what the refusal says."""
+    if "NO_LEADER" in site.await_alarm(8) and empty:
+        # Nodes that once joined the cluster do not found it again, so there is nothing to accept.
+        _begin_incarnation(site, ended)
+        return
+    if refusing := site.processes.restarted.intersection(site.form.node_hosts):
+        refusal = (site.folder / f"{min(refusing)}.log").read_text().rpartition("fencepost.base.errors")[2]
+        site.note(refusal)
+    else:
+        site.processes.wait_until(lambda: "disagreement" in site.judge.causes(), "a finding")
+        done = site.operator.run("cluster", "accept")
+        if not done.returncode:
+            return
+        refusal = done.stderr
+    incarnation = [f"--incarnation={number}" for number in re.findall(r"--incarnation (\d+)", refusal)[:1]]
+    restore = re.search("restore a backup|snapshot restore", refusal)
+    recover = re.search(r"fencepost cluster recover --unsafe --data-dir (\S+)", refusal)
+    if restore and (not recover or site.random.random() < 0.5):
+        _begin_incarnation(site, ended, *incarnation)
+    elif recover:
+        _begin_incarnation(site, set() if empty else ended, *incarnation, survivor=Path(recover[1]).name)
+    else:
+        raise Violation(2, f"the refusal prints no way out: {refusal}")
+
+
+# -- a restore drill ----------------------------------------------------------------------------------
+
+
+def restore_drill(site: Site) -> None:
+    """A backup is tried out beside the live cluster, by mistake with the live database, and is then thrown away."""
+    form, address = site.form, site.form.address("drill")
+    ended = move_on_from(site, partial(_back_up, site))
+    form.define_drill()
+    form.fencepost("snapshot", "restore", "backup", "drill/n1", "--node=n1", f"--nodes=n1={address}")
+    form.start("drill")
+    site.processes.run("fencepost", "--endpoints", client_address(address), "--timeout=60s", "wait", "--for=ready")
+    burst(site)
+    site.processes.supervise(2)
+    site.processes.stop("drill")
+    del site.processes.programs["drill"]
+    shutil.rmtree(site.folder / "drill")
+    _excuse_restore(site, ended)
+    for ticket, row in site.judge.read().rows.items():
+        reports = {Work("charge", ticket): row.charge, Work("mail", ticket): row.mail}
+        site.judge.exempt(Exemption.REPORTED_BY_DRILL, (work for work in reports if reports[work] == "in-doubt"))
+    burst(site)
+    _accept(site, ended)
 
 
 # -- a restore of the nodes ---------------------------------------------------------------------------
 
 
 def restore_nodes(site: Site) -> None:
-    ended = _move_on_from(site, partial(_back_up, site))
+    ended = move_on_from(site, partial(_back_up, site))
     burst(site)
     _begin_incarnation(site, ended)
 
@@ -119,27 +194,44 @@ def _back_up(site: Site) -> None:
     site.form.fencepost("snapshot", "save", "backup")
 
 
-def _begin_incarnation(site: Site, ended_before_backup: set[int], *, recover: bool = False) -> None:
-    """Destroy the data directories and restore the backup, or else recover a single node's, as docs/backup.md says."""
-    site.note(f"{'recovery' if recover else 'restore'} after {len(site.customers.orders)} orders")
-    site.processes.stop(*site.form.node_hosts, kill=True)
-    tickets = set(site.customers.orders) - ended_before_backup
-    site.judge.exempt(Exemption.ENDED_AGAIN, (Work("charged", ticket) for ticket in tickets))
-    for node in site.form.nodes:
-        if recover:
-            site.form.fencepost("cluster", "recover", "--unsafe", "--data-dir", node, "--yes")
+def _begin_incarnation(site: Site, ended_before_backup: set[int], *options: str, survivor: str = "") -> None:
+    """Destroy the data directories and restore the backup, or else recover one directory and add the other nodes."""
+    form = site.form
+    site.note(f"{'recovery' if survivor else 'restore'} after {len(site.customers.orders)} orders")
+    site.processes.stop(*form.node_hosts, kill=True)
+    cancelled = _excuse_restore(site, ended_before_backup)
+    for node in form.nodes:
+        if node == survivor:
+            form.fencepost("cluster", "recover", "--unsafe", "--data-dir", node, "--yes", *options)
         else:
             shutil.rmtree(site.folder / node)
-            site.form.fencepost("snapshot", "restore", "backup", node, "--node", node)
-    if site.keeps_rows:
-        site.form.start(*site.form.node_hosts)
+        if not survivor:
+            form.fencepost("snapshot", "restore", "backup", node, "--node", node, *options)
+    lost = [] if site.keeps_rows else _find_lost_work(site)
+    if survivor and isinstance(form, Cluster):
+        form.start(survivor)
+        for node in sorted(set(form.nodes) - {survivor}):
+            form.add(node, like=survivor)
     else:
-        _start_and_resubmit(site, tickets)
+        form.start(*form.node_hosts)
+    if not site.keeps_rows:
+        _resubmit_if_told(site, lost, cancelled)
 
 
-def _start_and_resubmit(site: Site, tickets: set[int]) -> None:
-    """Without kept rows, the operator works out from the shop's tables what the backup lacks."""
-    site.operator.has_restored = True
+def _excuse_restore(site: Site, ended_before_backup: set[int]) -> list[Work]:
+    """Returns the charges whose cancellations a restored cluster may have forgotten."""
+    orders = site.customers.orders
+    tickets = set(orders) - ended_before_backup
+    cancelled = [
+        Work("charge", ticket) for ticket in tickets if orders[ticket].cancel_requested and not site.keeps_rows
+    ]
+    site.judge.exempt(Exemption.ENDED_AGAIN, (Work("charged", ticket) for ticket in tickets))
+    site.judge.exempt(Exemption.CANCELLATION_FORGOTTEN, cancelled)
+    return cancelled
+
+
+def _find_lost_work(site: Site) -> list[Work]:
+    """Without kept rows, the manual has the operator check the ``naked`` resource before the nodes start."""
     site.processes.supervise(LOOK_EVERY_S)  # The workers finish their calls.
     lost = []
     for work in sorted(site.judge.read().unfinished()):
@@ -148,42 +240,25 @@ def _start_and_resubmit(site: Site, tickets: set[int]) -> None:
             site.database.execute("UPDATE orders SET mail = 'succeeded' WHERE ticket = :ticket", ticket=work.ticket)
         elif work.effect != "renew":
             lost.append(work)
-    site.judge.exempt(
-        Exemption.RESUBMITTED, [*lost, *(Work("charged", w.ticket) for w in lost if w.effect == "charge")]
-    )
-    site.form.start(*site.form.node_hosts)
+    return lost
+
+
+def _resubmit_if_told(site: Site, lost: list[Work], cancelled: list[Work]) -> None:
+    site.processes.wait_until(site.judge.has_compared, "the comparison with the source")
+    alarm, orders = site.judge.check(strict=False), site.customers.orders
+    if "original ids" not in alarm:
+        return
+    site.note("operator: enqueue the missing rows again")
+    site.operator.expects_loss = True
+    follow_ups = [Work("charged", work.ticket) for work in lost if work.effect == "charge"]
+    site.judge.exempt(Exemption.RESUBMITTED, [*lost, *follow_ups])
     with site.customers.turn:
-        orders = site.customers.orders
-        cancelled = [Work("charge", ticket) for ticket in tickets if orders[ticket].cancel_requested]
-        site.judge.exempt(Exemption.CANCELLATION_FORGOTTEN, cancelled)
+        # A cancellation that has arrived since the restore has found no command.
+        cancelled = cancelled + [
+            work for work in lost if work.effect == "charge" and orders[work.ticket].cancel_requested
+        ]
         for work in sorted({*lost, *cancelled}):
             commands = [work.effect] * (work in lost) + ["cancel"] * (work in cancelled)
             site.processes.wait_until(partial(site.customers.submit, orders[work.ticket], *commands), str(work))
-    site.schedule_renewal()
-
-
-# -- a restore of the application's database ----------------------------------------------------------
-
-
-def restore_database(site: Site) -> None:
-    """docs/backup.md, "Restore the application's database". The next orders get the row ids of the lost ones."""
-    _move_on_from(site, site.database.back_up)
-    with site.customers.turn:
-        # The shop's bookings name their orders by row id, so none may be pending when those ids are used again.
-        site.recover(quiet=False)
-        site.processes.stop(*site.processes.programs)
-        evidence = site.judge.read()
-        tickets, applied, unfinished = set(evidence.rows), dict(evidence.applied), evidence.unfinished()
-        site.database.restore()
-        site.judge.read()
-        lost = {Work(effect, ticket) for ticket in tickets - set(evidence.rows) for effect in HANDLERS}
-        lost |= applied.keys() - dict(evidence.applied).keys()
-        lost |= evidence.unfinished().keys() - unfinished.keys()
-        site.judge.exempt(Exemption.LOST_WITH_DATABASE, lost)
-        site.form.start(*site.processes.programs)
-        burst(site)
-    site.schedule_renewal()  # Its row may have been lost before the nodes took it.
-    if site.await_alarm(2):
-        site.note("operator: skip the ids of the lost orders")
-        site.database.skip_order_ids(len(tickets))
-        site.operator.has_restored = True
+    if "recurring work" in alarm:
+        site.schedule_renewal()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from abc import ABC, abstractmethod
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -29,7 +30,7 @@ server {{
 """
 
 
-class Form:
+class Form(ABC):
     nodes: list[str]
     """The ids of the nodes, which are also the names of their data directories."""
     node_hosts: list[str]
@@ -59,6 +60,9 @@ class Form:
     def fencepost(self, *arguments: str) -> str:
         return self.processes.run(*self.command_line(*arguments)).stdout
 
+    def lines(self, *arguments: str) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in self.fencepost("-o", "jsonl", *arguments).splitlines()]
+
     def start(self, *names: str, may_refuse: bool = False) -> None:
         """Start these servers, and wait until they listen or, with ``may_refuse``, have ended."""
 
@@ -75,6 +79,10 @@ class Form:
             self.start(name)
             if name in self.nodes:
                 self.fencepost("wait", "--for", f"node={name}:caught-up")
+
+    @abstractmethod
+    def define_drill(self) -> None:
+        """Define the server ``drill``: a node n1 with the live definitions, but with its own address and directory."""
 
     def _install(self, settings: dict[str, Any], *web_servers: str) -> None:
         shutil.copy(Path(__file__).with_name("shop.py"), self.folder)
@@ -93,7 +101,13 @@ class Single(Form):
         self.nodes = ["n1"]
         self.node_hosts = self.handler_hosts = ["web1", "web2"]
         stall = {} if "stall_after_s" in processes.product.lacks else {"stall_after_s": STALL_AFTER_S}
-        self._install({**settings, "single": {"address": self.address("n1"), **stall}}, *self.node_hosts)
+        self._settings = {**settings, "data": "n1", "single": {"address": self.address("n1"), **stall}}
+        self._install(self._settings, *self.node_hosts)
+
+    def define_drill(self) -> None:
+        settings = {**self._settings, "data": "drill/n1", "single": {"address": self.address("drill")}}
+        self.processes.own_variables["drill"] = {"SHOP": json.dumps(settings)}
+        self.processes.programs["drill"] = ["uvicorn", "shop:app", "--port=0"]
 
 
 class Cluster(Form):
@@ -114,8 +128,7 @@ class Cluster(Form):
         self.definitions = self.folder / "resources.toml"
         service = f"http://127.0.0.1:{balancer.port}"
         self.definitions.write_text(self.fencepost("definitions", "shop:outbox", "--service", service))
-        nodes = ",".join(f"{node}={self.address(node)}" for node in self.nodes)
-        self.fencepost("cluster", "init", "--nodes", nodes, "--definitions", self.definitions.name, "--out", ".")
+        self._init(",".join(f"{node}={self.address(node)}" for node in self.nodes), out=".")
         # Several runs share a machine, which must not cause elections.
         processes.environment |= {"FENCEPOST_RAFT_HEARTBEAT": "250ms", "FENCEPOST_RAFT_ELECTION_TIMEOUT": "2s"}
         if "stall_after_s" not in processes.product.lacks:
@@ -130,11 +143,23 @@ class Cluster(Form):
         self.nodes.remove(lost)
         del self.processes.programs[lost]
         self.fencepost("member", "remove", lost, "--yes")
-        self.fencepost("member", "config", new, self.address(new), f"--like={self.nodes[0]}.toml", f"--out={new}.toml")
-        self._define(new)
-        self.start(new)
-        self.fencepost("member", "add", new, self.address(new))
+        self.add(new, like=self.nodes[0])
         self.nodes.append(new)
+
+    def add(self, node: str, like: str) -> None:
+        (self.folder / f"{node}.toml").unlink(missing_ok=True)
+        self.fencepost("member", "config", node, self.address(node), f"--like={like}.toml", f"--out={node}.toml")
+        self._define(node)
+        self.start(node)
+        self.fencepost("member", "add", node, self.address(node))
+
+    def define_drill(self) -> None:
+        self._init(f"n1={self.address('drill')}", out="drill")
+        self.processes.programs["drill"] = ["fencepost", "node", "start", "--config", "drill/n1.toml"]
+
+    def _init(self, nodes: str, out: str) -> None:
+        options = ["--cluster-id=shop", f"--nodes={nodes}", f"--definitions={self.definitions}", f"--out={out}"]
+        self.fencepost("cluster", "init", *options)
 
     def _define(self, node: str) -> None:
         self.processes.programs[node] = ["fencepost", "node", "start", "--config", f"{node}.toml"]

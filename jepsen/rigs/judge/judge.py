@@ -1,18 +1,23 @@
-"""Gathers the evidence: the shop's tables, the providers' records and the exit codes of the checks."""
+"""Gathers the evidence: the shop's tables, the providers' records and what the checks and lists say."""
 
 from __future__ import annotations
 
+import json
+import math
 import time
 from collections.abc import Callable, Iterable
 
 from .databases import Database
 from .forms import Form
+from .losses import Listed, Loss, begun
 from .providers import Providers
-from .rules import Evidence, Exemption, Row, Silence, Violation, Work, wrong_effects, wrong_reports
+from .rules import Evidence, Exemption, Silence, Violation, Work, wrong_effects, wrong_reports
 
 ALARMS = (3, 4, 8)
 """The exit codes with which a check raises an alarm: no endpoint, no leader, and not healthy."""
 CHECK_TIMEOUT_S = 6
+LISTED_WITHIN_S = 60
+"""How long the cluster may take to reconnect to a database that has gone back, and to list the losses."""
 
 
 class Judge:
@@ -30,11 +35,10 @@ class Judge:
         self.evidence.exempt[exemption].update(set(works))
 
     def read(self) -> Evidence:
-        """The orders are read last, so that they include the order of every effect."""
-        entries = self._database.execute("SELECT effect, ticket, at FROM entries ORDER BY id")
-        self.evidence.applied = self._providers.applied + [(Work(effect, ticket), at) for effect, ticket, at in entries]
-        rows = self._database.execute("SELECT ticket, id, charge, mail FROM orders")
-        self.evidence.rows = {ticket: Row(*row) for ticket, *row in rows}
+        """The tables are read last, so that they include the order of every effect."""
+        provided = list(self._providers.applied)
+        tables = self._database.tables()
+        self.evidence.applied, self.evidence.rows = provided + tables.entries, tables.rows
         return self.evidence
 
     def waiting(self, due_by: float) -> list[Work]:
@@ -60,6 +64,46 @@ class Judge:
         if done.returncode and (done.returncode not in ALARMS or not said):
             raise Violation(2, f"the check exits with {done.returncode}, and gives no finding: {said}")
         return said if done.returncode else ""
+
+    def causes(self) -> set[str]:
+        """The causes of the current findings. A cluster without a leader counts as unavailable."""
+        words = self._form.command_line("-o", "json", "check", "health", "--strict")
+        printed = self._form.processes.run(*words, check=False).stdout
+        return {finding["cause"] for finding in json.loads(printed or "{}").get("findings", [{"cause": "unavailable"}])}
+
+    def has_compared(self) -> bool:
+        """Whether the leader has reached the database, and so has compared it with the log."""
+        return not self.causes() & {"unavailable", "starting"}
+
+    def compare_lists(self, loss: Loss) -> list[Listed]:
+        """Wait until ``cluster losses`` agrees with the tables and the providers, and excuse only what it lists."""
+        end = time.monotonic() + LISTED_WITHIN_S
+        while True:
+            is_compared = self.has_compared()
+            listed = [
+                Listed(
+                    loss.before.work(each["effect"], each["follows"] or each["id"]),
+                    each["lost"],
+                    each["state"],
+                    each["held"],
+                )
+                for each in self._form.lines("cluster", "losses")
+            ]
+            provided, now = set(dict(self._providers.applied[:])), self._database.tables()
+            faults = list(loss.wrong_lists(listed, provided, now))
+            if (is_compared and not faults) or time.monotonic() > end:
+                break
+            self._form.processes.supervise(1)
+        self._note("\n".join(["listed as lost:", *(f"{each.lost} of {each.work}, {each.state}" for each in listed)]))
+        _report(4, faults)
+        if listed and not self.check(strict=self._form.processes.product.strict):
+            raise Violation(4, "losses are listed, but the check passes")
+        self.exempt(Exemption.LOST_WITH_DATABASE, begun(listed, provided | set(dict(now.entries))))
+        # A cancellation that was lost before the cluster had read it is like one that was rolled back.
+        for work in loss.cancellations - {each.work for each in listed if each.lost == "cancellation"}:
+            if ("cancel", str(work)) in loss.before.outbox:
+                self.evidence.orders[work.ticket].cancelled_at = math.inf
+        return listed
 
     def expect_no_alarm(self) -> None:
         if said := self.alarm() or self.check(strict=False):

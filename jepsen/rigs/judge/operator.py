@@ -1,4 +1,4 @@
-"""The person whom an alarm calls. Each step is in the manual, or in a remedy that the check has printed."""
+"""The person whom an alarm calls, and who does only what it prints: with the command line, and SQL for refused rows."""
 
 from __future__ import annotations
 
@@ -6,19 +6,22 @@ import json
 import re
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from subprocess import CompletedProcess
+from typing import Any
 
-from ....api.commands import CommandSummary
-from ....base.errors import FencepostError, WrongState
-from ....transport.client.sync import SyncClient
 from .databases import Database
 from .forms import Form
 from .judge import Judge
+from .processes import Stuck
 from .providers import Providers
-from .rules import Exemption, Work
+from .rules import Exemption, Tables, Work
 
 HANDLER_TIMEOUT_S = 8
-NOTE = "looked it up"
+NOTE = "--note=looked it up"
+RESOLVED_AT_ONCE = 20
+
+Command = dict[str, Any]
+"""A command as the command line prints it."""
 
 
 class Operator:
@@ -26,28 +29,26 @@ class Operator:
         self, form: Form, database: Database, providers: Providers, judge: Judge, note: Callable[[str], None]
     ) -> None:
         self.decisions = 0
-        self.has_restored = False
-        """Whether a restore explains a disagreement between the log and the database. No other is accepted."""
+        self.expects_loss = False
+        """Whether a restore or failover explains a loss. The operator repairs or accepts no other loss."""
         self._form, self._database, self._providers, self._judge, self._note = form, database, providers, judge, note
         self._in_doubt_since: dict[tuple[str, int], float] = {}
+        self._lost_rows: set[str] = set()
 
     def attend(self, alarm: str) -> None:
         """Deal with what the alarm names, once the cause is repaired. Doing more would hide a missing alarm."""
         try:
-            with SyncClient(self._form.endpoints(), timeout_s=10) as client:
-                for command in list(client.commands(state="in-doubt")) if "--state in-doubt" in alarm else []:
-                    with suppress(WrongState):  # A query has settled it meanwhile.
-                        self._resolve(client, command)
-                if "--state dead" in alarm:
-                    self._redrive(client)
-        except FencepostError as error:  # There may be no leader yet, or a command has moved on.
-            self._note(f"the operator gets {error.code}: {error.message}")
-        if "behind the clock" in alarm:
-            self._run("cluster step-down")
-        if self.has_restored:
-            self._repair_rows()
-            if remedy := re.search(r"fencepost (cluster accept \w+)", alarm):
-                self._run(remedy[1])
+            if self.expects_loss:
+                self._repair_loss(alarm)
+            if "--state in-doubt" in alarm:
+                for command, work in self._list("in-doubt", RESOLVED_AT_ONCE):
+                    self._resolve(command, work)
+            if "--state dead" in alarm:
+                self._redrive()
+            if "behind the clock" in alarm:
+                self.run("cluster", "step-down")
+        except Stuck as error:  # There may be no leader yet. The alarm will call the operator again.
+            self._note(f"the operator is interrupted: {error}")
 
     def wait_for_the_clock(self, alarm: str) -> bool:
         """If the alarm says that cluster time is ahead, stop all nodes for that long. Returns whether it does."""
@@ -59,70 +60,92 @@ class Operator:
             self._form.start(*self._form.node_hosts)
         return bool(ahead)
 
-    def _run(self, command: str) -> None:
-        self._decide(command)
-        done = self._form.processes.run(*self._form.command_line(*command.split()), check=False)
+    def run(self, *words: str, check: bool = False) -> CompletedProcess[str]:
+        """Run a command that changes something. It may be refused, for example because a query has been quicker."""
+        self._decide(" ".join(words))
+        done = self._form.processes.run(*self._form.command_line(*words, timeout_s=20), check=check)
         self._note(done.stdout + done.stderr)
+        return done
 
     def _decide(self, what: str) -> None:
         self.decisions += 1
         self._note(f"operator: {what}")
 
-    def _work(self, client: SyncClient, id: str) -> Work:
-        command = client.get(id)
-        number = int((command.follows or id).split("-")[1])
-        if command.effect == "book":
-            [(number,)] = self._database.execute("SELECT ticket FROM orders WHERE id = :id", id=number)
-        return Work(command.effect, number)
+    def _list(self, state: str, limit: int = 10_000) -> list[tuple[Command, Work]]:
+        commands = self._form.lines("command", "list", f"--state={state}", f"--limit={limit}")
+        tables = self._database.tables()
+        return [(command, _work(command, tables)) for command in commands]
 
-    def _is_cancelled(self, work: Work) -> bool:
-        return work.effect == "charge" and self._judge.evidence.orders[work.ticket].cancel_requested
+    def _show(self, id: str) -> Command:
+        return dict(json.loads(self._form.fencepost("-o", "json", "command", "show", id)))
 
-    def _resolve(self, client: SyncClient, command: CommandSummary) -> None:
-        work = self._work(client, command.id)
-        since = self._in_doubt_since.setdefault((command.id, command.attempt), time.monotonic())
+    # -- commands in doubt and dead letters -----------------------------------------------------------
+
+    def _resolve(self, command: Command, work: Work) -> None:
+        id = command["id"]
+        since = self._in_doubt_since.setdefault((id, command["attempt"]), time.monotonic())
         if self._providers.has_applied(work):
-            client.resolve(command.id, "done", result="true", note=NOTE)
-            self._decide(f"resolve {work} as done")
+            self._resolve_as_done(id)
         elif time.monotonic() > since + HANDLER_TIMEOUT_S:  # Until then, a request may still arrive.
-            self._decide(f"resolve {work} as failed")
-            was_cancelled = client.get(command.id).cancel_asked_ns
-            client.resolve(command.id, "failed", note=NOTE)
-            if was_cancelled:
+            refused = self.run("command", "resolve", id, "--as=failed", NOTE).returncode
+            if not refused and work.effect == "charge" and command["cancel_asked_ns"]:
                 self._judge.evidence.orders[work.ticket].found_unpaid = True
 
-    def _redrive(self, client: SyncClient) -> None:
-        """Redrive all dead letters at once, and then look at each one that is left."""
-        self._decide("redrive --all")
-        words = self._form.command_line("-o", "jsonl", "command", "redrive", "--all", "--yes")
-        for line in self._form.processes.run(*words, check=False).stdout.splitlines():
-            if id := json.loads(line).get("id"):
-                self._moves(self._work(client, id))
-        for command in list(client.commands(state="dead")):
-            work, detail = self._work(client, command.id), client.get(command.id)
-            if self._providers.has_applied(work):  # The cluster redrove it, and was then restored.
-                self._decide(f"resolve {work} as done")
-                client.resolve(command.id, "done", result="true", note=NOTE)
-            elif self._is_cancelled(work) or (
-                detail.follows and client.get(detail.follows).follow_ups[-1].id != detail.id
-            ):
-                self._decide(f"discard {work}")
-                client.discard(command.id)
-            else:
-                self._decide(f"redrive {work}")
-                self._moves(work)
-                client.redrive(command.id, not_applied=True)
+    def _resolve_as_done(self, id: str) -> None:
+        self.run("command", "resolve", id, "--as=done", "--result=true", NOTE)
 
-    def _moves(self, work: Work) -> None:
+    def _redrive(self) -> None:
+        """Redrive all dead letters at once, and then look at each one that is left."""
+        dead = {command["id"]: work for command, work in self._list("dead")}
+        for id in dead.keys() & self._lost_rows:
+            self.run("command", "discard", id, check=True)
+        for line in self.run("-o", "jsonl", "command", "redrive", "--all", "--yes").stdout.splitlines():
+            if id := json.loads(line).get("id"):
+                self._excuse_move(dead.get(id) or _work(self._show(id), self._database.tables()))
+        for command, work in self._list("dead"):
+            if self._providers.has_applied(work):  # The cluster redrove it, and was then restored.
+                self._resolve_as_done(command["id"])
+            elif self._is_unwanted(command, work):
+                self.run("command", "discard", command["id"])
+            else:
+                self._excuse_move(work)
+                self.run("command", "redrive", command["id"], "--not-applied")
+
+    def _is_unwanted(self, command: Command, work: Work) -> bool:
+        """Whether the command reports an ending that is out of date, or is a charge that the customer has cancelled."""
+        if command["follows"]:
+            return bool(self._show(command["follows"])["follow_ups"][-1]["id"] != command["id"])
+        return work.effect == "charge" and self._judge.evidence.orders[work.ticket].cancel_requested
+
+    def _excuse_move(self, work: Work) -> None:
         follow_up = [Work("charged", work.ticket)] if work.effect == "charge" else []
         self._judge.exempt(Exemption.REDRIVEN, [work, *follow_up])
 
-    def _repair_rows(self) -> None:
-        """A refused row is a new order's booking, which needs a new id, or it has come back with the database."""
-        refused = self._database.execute("SELECT id, operation_id FROM fencepost_outbox WHERE error IS NOT NULL")
-        evidence = self._judge.read()
-        new = {f"book-{evidence.rows[work.ticket].id}" for work in evidence.unfinished() if work.effect == "book"}
-        for row, id in refused:
-            self._decide(f"{'rename' if id in new else 'delete'} the row of {id}")
-            rename = "UPDATE fencepost_outbox SET operation_id = operation_id || '-new', error = NULL"
-            self._database.execute(f"{rename if id in new else 'DELETE FROM fencepost_outbox'} WHERE id = :id", id=row)
+    # -- a database or a log that has gone back -------------------------------------------------------
+
+    def _repair_loss(self, alarm: str) -> None:
+        """Execute the lost effects again, and cancel the commands whose orders no longer exist."""
+        if "fencepost cluster losses" in alarm:
+            losses, tables = self._form.lines("cluster", "losses"), self._database.tables()
+            self._lost_rows |= {each["id"] for each in losses if each["row_lost"]}
+            redone = [each for each in losses if each["lost"] == "effect" and not each["row_lost"]]
+            self._judge.exempt(Exemption.REDONE, (_work(each, tables) for each in redone))
+        if "fencepost cluster redo db" in alarm:
+            self.run("cluster", "redo", "db", check=True)
+        if "fencepost cluster accept app" in alarm:
+            self.run("cluster", "accept", "app", *["--cancel"] * ("--cancel" in alarm), check=True)
+        if "refused row" in alarm:
+            self._rename_refused_rows()
+
+    def _rename_refused_rows(self) -> None:
+        """The next row of a lane may be refused as soon as the row before it has been taken."""
+        while renamed := self._database.execute(
+            "UPDATE fencepost_outbox SET operation_id = operation_id || '-new', error = NULL "
+            "WHERE error LIKE 'OPERATION_ID_REUSED%' RETURNING operation_id"
+        ):
+            self._decide(f"give refused rows the ids {', '.join(id for (id,) in renamed)}")
+            self._form.processes.supervise(1)
+
+
+def _work(command: Command, tables: Tables) -> Work:
+    return tables.work(command["effect"], command["follows"] or command["id"])

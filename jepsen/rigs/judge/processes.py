@@ -59,6 +59,8 @@ class Processes:
         }
         self.programs: dict[str, list[str]] = {}
         """The module and arguments of each server."""
+        self.own_variables: dict[str, dict[str, str]] = {}
+        """The variables in which a server's environment differs from the common one."""
         self.clock_offsets_s: dict[str, int] = {}
         """For the next start of a server: how wrong its clock is while the file ``wrong-clock`` exists."""
         self.restarted: set[str] = set()
@@ -83,7 +85,7 @@ class Processes:
                 self._running[name] = subprocess.Popen(
                     child_command([self.product.python, "-c", source, *arguments]),
                     cwd=self.folder,
-                    env=self.environment,
+                    env=self.environment | self.own_variables.get(name, {}),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import cached_property
 from typing import NamedTuple
 
 STALL_AFTER_S = 10
@@ -38,16 +39,18 @@ class Exemption(Enum):
     """Everything that the judge excuses. jepsen/README.md gives the manual's sentence for each."""
 
     REDRIVEN = "redriven"
+    REDONE = "redone"
     RESUBMITTED = "resubmitted"
     ENDED_AGAIN = "ended again"
     CANCELLATION_FORGOTTEN = "cancellation forgotten"
     LOST_WITH_DATABASE = "lost with the database"
+    REPORTED_BY_DRILL = "reported by a drill"
     CLOCK_AHEAD = "clock ahead"
 
 
 @dataclass
 class Order:
-    """What a customer has asked for. Orders are placed one after another, in the order of their tickets."""
+    """What a customer has asked for. Tickets are given out in the order of ``placed_at``."""
 
     ticket: int
     customer: str
@@ -56,11 +59,18 @@ class Order:
     due: float | None = None
     confirmed: bool = False
     """Whether the shop answered. Otherwise the order may commit at any time, or never."""
+    answered_at: float = 0
     cancel_requested: bool = False
     cancelled_at: float = math.inf
     """When the shop confirmed the cancellation."""
     found_unpaid: bool = False
     """Whether an operator has resolved the charge as failed after its cancellation."""
+
+    def precedes(self, other: Order) -> bool:
+        return self.confirmed and self.answered_at <= other.placed_at
+
+    def may_fail(self, effect: str) -> bool:
+        return effect == "charge" and (self.declined or self.cancel_requested)
 
     def cancelled_in_time(self) -> bool:
         return self.found_unpaid or (self.due is not None and self.cancelled_at < self.due - CLOCK_ERROR_S)
@@ -72,6 +82,26 @@ class Row(NamedTuple):
     id: int
     charge: str | None
     mail: str | None
+    withdrawn: bool = False
+
+
+@dataclass
+class Tables:
+    """The shop's database at one time."""
+
+    rows: dict[int, Row]
+    entries: list[tuple[Work, float]]
+    outbox: list[tuple[str, str]]
+    """The effect and the operation id of each row in the outbox table."""
+
+    def work(self, effect: str, id: str) -> Work:
+        """For a follow-up, give the id of the command that it follows. A booking without an order has the ticket 0."""
+        number = int(id.split("-")[1])
+        return Work(effect, self._tickets.get(number, 0) if effect == "book" else number)
+
+    @cached_property
+    def _tickets(self) -> dict[int, int]:
+        return {row.id: ticket for ticket, row in self.rows.items()}
 
 
 @dataclass
@@ -88,8 +118,7 @@ class Evidence:
         return any(work in self.exempt[each] for each in exemptions)
 
     def next_renewal(self) -> Work:
-        past = [*dict(self.applied), *self.exempt[Exemption.LOST_WITH_DATABASE]]
-        return Work("renew", 1 + max((work.ticket for work in past if work.effect == "renew"), default=0))
+        return Work("renew", 1 + max((work.ticket for work, _ in self.applied if work.effect == "renew"), default=0))
 
     def unfinished(self) -> dict[Work, float]:
         """The committed work that has not ended and been reported back, with the time from which it was due."""
@@ -104,7 +133,10 @@ class Evidence:
                 found[Work("mail", ticket)] = order.placed_at
             if Work("book", ticket) not in applied:
                 found[Work("book", ticket)] = order.placed_at
-        return {work: due for work, due in found.items() if not self.excuses(work, Exemption.LOST_WITH_DATABASE)}
+        for work in self.exempt[Exemption.REPORTED_BY_DRILL]:
+            if work in applied or self.orders[work.ticket].may_fail(work.effect):
+                found.pop(work, None)
+        return found
 
 
 # -- rule 1 -------------------------------------------------------------------------------------------
@@ -133,8 +165,8 @@ def _out_of_order(evidence: Evidence) -> Iterator[str]:
     for work in dict(evidence.applied):
         if lane := _lane(evidence, work):
             ahead = latest[work.effect, lane] = max(work, latest.get((work.effect, lane), work))
-            moved = evidence.excuses(work, Exemption.REDRIVEN, Exemption.RESUBMITTED)
-            if ahead != work and evidence.orders[work.ticket].confirmed and not moved:
+            moved = evidence.excuses(work, Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED)
+            if ahead != work and evidence.orders[work.ticket].precedes(evidence.orders[ahead.ticket]) and not moved:
                 yield f"{ahead} overtook {work} in lane {lane}"
 
 
@@ -156,10 +188,9 @@ def wrong_reports(evidence: Evidence) -> Iterator[str]:
     for ticket, row in evidence.rows.items():
         order = evidence.orders[ticket]
         for work, state in (Work("charge", ticket), row.charge), (Work("mail", ticket), row.mail):
-            may_fail = work.effect == "charge" and (order.declined or order.cancel_requested)
             if state in FINAL and (state == "succeeded") != (work in applied):
                 yield f"{work} is reported as {state}, but took {'effect' if work in applied else 'no effect'}"
-            elif state in FINAL and state != "succeeded" and not may_fail:
+            elif state in FINAL and state != "succeeded" and not order.may_fail(work.effect):
                 yield f"{work} is reported as {state}, although nobody declined or cancelled it"
 
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from . import disasters, incidents
+from . import disasters, failovers, incidents
 from .processes import Product
 from .site import DATABASES, FORMS, Plan, Site
 
@@ -28,19 +28,28 @@ _ANYWHERE: list[Callable[[Site], None]] = [
     incidents.wrong_clock,
     disasters.empty_disk,
     disasters.older_copy,
+    disasters.accept_empty_disks,
+    disasters.accept_older_copies,
+    disasters.restore_drill,
     disasters.restore_nodes,
-    disasters.restore_database,
+    failovers.restore_database,
 ]
-_ONLY_WITH = {"cluster": incidents.emptied_definitions, "postgres": incidents.database_crash}
-EVENTS = {event.__name__: event for event in [*_ANYWHERE, *_ONLY_WITH.values(), disasters.total_loss]}
+_ONLY_WITH = {
+    incidents.emptied_definitions: "cluster",
+    incidents.database_crash: "postgres",
+    failovers.failover: "postgres",
+}
+_SERIES = [failovers.lagging_failovers, failovers.synchronous_failovers]
+EVENTS = {event.__name__: event for event in [*_ANYWHERE, *_ONLY_WITH, disasters.total_loss, *_SERIES]}
 
 
 def draw(seed: int, **fixed: Any) -> Plan:
     """Four seeds in a row have each form on each database. ``fixed`` overrides fields of the plan."""
-    chance, wanted = random.Random(f"plan {seed}"), fixed.get("events", ())
-    form = "cluster" if "emptied_definitions" in wanted else fixed.get("form", list(FORMS)[seed % 2])
-    database = "postgres" if "database_crash" in wanted else fixed.get("database", list(DATABASES)[seed // 2 % 2])
-    possible = _ANYWHERE + [event for needed, event in _ONLY_WITH.items() if needed in (form, database)]
+    chance = random.Random(f"plan {seed}")
+    needs = {need for event, need in _ONLY_WITH.items() if event.__name__ in fixed.get("events", ())}
+    form = "cluster" if "cluster" in needs else fixed.get("form", list(FORMS)[seed % 2])
+    database = "postgres" if "postgres" in needs else fixed.get("database", list(DATABASES)[seed // 2 % 2])
+    possible = _ANYWHERE + [event for event, need in _ONLY_WITH.items() if need in (form, database)]
     drawn = {
         "load": chance.choice(DRAWN_LOADS),
         "keep_rows": chance.random() < 0.7,
@@ -55,11 +64,18 @@ def total_loss(seed: int, orders: int, **fixed: Any) -> Plan:
     return replace(Plan(seed, "cluster", "postgres", "rush", ("total_loss",), query=True, orders=orders), **fixed)
 
 
+def failover_series(seed: int, count: int, **fixed: Any) -> Plan:
+    """Four seeds in a row have each form with each kind of standby. Seeds from 5 on have ``keep_rows``."""
+    form, series = list(FORMS)[seed % 2], _SERIES[(seed - 1) // 2 % 2].__name__
+    plan = Plan(seed, form, "postgres", "brisk", (series,), keep_rows=seed > 4, query=True, failovers=count)
+    return replace(plan, **fixed)
+
+
 def run(plan: Plan, product: Product, folder: Path) -> str:
     """Returns a summary. Raises :class:`~.rules.Violation` or :class:`~.processes.Stuck`."""
     with ExitStack() as stack:
         site = Site(plan, product, folder, stack)
-        if plan.orders:
+        if plan.orders or plan.failovers:
             site.customers.limit = 0
         with site.customers.shopping(site.load.pause_s):
             incidents.burst(site)
@@ -72,7 +88,9 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
                 EVENTS[name](site)
                 site.note("the cause is repaired")
                 site.recover()
-                site.operator.has_restored = False
+                site.operator.expects_loss = False
+                incidents.burst(site)  # The lanes that the event has used must take more work.
+                site.recover()
         # Every schedule comes due, also the cancelled ones, and the recurring job must run once more.
         evidence = site.judge.read()
         last = max(*evidence.unfinished().values(), *(order.due or 0 for order in evidence.orders.values()))
@@ -82,7 +100,8 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
         site.judge.expect_no_alarm()
     timely = sum(order.cancelled_in_time() for order in evidence.orders.values())
     charges = sum(work.effect == "charge" for work, _ in evidence.applied)
-    return (
+    totals = (
         f"{len(evidence.rows)} orders, {charges} charges, {timely} timely cancellations, "
         f"{evidence.next_renewal().ticket - 1} renewals, {site.operator.decisions} decisions"
     )
+    return "\n  ".join([totals, *site.figures])

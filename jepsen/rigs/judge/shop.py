@@ -16,7 +16,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from sqlalchemy import Column, Double, Integer, MetaData, Table, Text, create_engine, event
+from sqlalchemy import Boolean, Column, Double, Integer, MetaData, Table, Text, create_engine, event
 from sqlalchemy.orm import Session, sessionmaker
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
@@ -37,6 +37,7 @@ orders = Table(
     Column("ticket", Integer, unique=True),
     Column("charge", Text),
     Column("mail", Text),
+    Column("withdrawn", Boolean, default=False),
     sqlite_autoincrement=True,
 )
 entries = Table(
@@ -185,6 +186,7 @@ def submit(session: Session, order: dict[str, Any], commands: list[str]) -> None
         row = session.execute(orders.select().filter_by(ticket=new.ticket)).one().id
         book.enqueue(session, row, id=f"book-{row}", lane=f"ledger-{row % SETTINGS['ledgers']}")
     if "cancel" in commands:
+        session.execute(orders.update().filter_by(ticket=new.ticket).values(withdrawn=True))
         enqueue_cancel(session, f"charge-{new.ticket}")
 
 
@@ -203,7 +205,7 @@ def route(view: Callable[..., None]) -> Route:
 
 @asynccontextmanager
 async def lifespan(app: Starlette) -> AsyncIterator[None]:
-    async with Node.single("n1", outbox=outbox, **SETTINGS["single"]):
+    async with Node.single(SETTINGS["data"], outbox=outbox, **SETTINGS["single"]):
         yield
 
 

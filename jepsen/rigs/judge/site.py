@@ -30,9 +30,17 @@ class Load(NamedTuple):
     period_s: float
     """The period of the recurring job."""
     customers: int
+    at_once: int = 1
+    """How many requests may be in progress."""
 
 
-LOADS = {"quiet": Load(10, 10, 2), "steady": Load(1, 3, 4), "busy": Load(0.3, 2, 4), "rush": Load(0.01, 2, 64)}
+LOADS = {
+    "quiet": Load(10, 10, 2),
+    "steady": Load(1, 3, 4),
+    "busy": Load(0.3, 2, 4),
+    "brisk": Load(0.019, 2, 64, at_once=8),  # Fifty orders a second remain after those that are rolled back.
+    "rush": Load(0.01, 2, 64),
+}
 DATABASES: dict[str, type[Sqlite | Postgres]] = {"sqlite": Sqlite, "postgres": Postgres}
 FORMS: dict[str, type[Single | Cluster]] = {"single": Single, "cluster": Cluster}
 
@@ -50,6 +58,8 @@ class Plan:
     attempts: int = 10_000
     orders: int = 0
     """The size of the event ``total_loss``."""
+    failovers: int = 0
+    """The size of the events ``lagging_failovers`` and ``synchronous_failovers``."""
 
     def __str__(self) -> str:
         return f"{self.seed} {self.form} {self.database} {self.load} {','.join(self.events)}"
@@ -60,6 +70,9 @@ class Site:
 
     def __init__(self, plan: Plan, product: Product, folder: Path, stack: ExitStack) -> None:
         self.plan, self.folder, self.load = plan, folder, LOADS[plan.load]
+        self.stack = stack
+        self.figures: list[str] = []
+        """What the events have measured, for the summary of the run."""
         self.random = random.Random(f"events {plan.seed}")
         self.keeps_rows = plan.keep_rows and "keep_rows" not in product.lacks
         self.note(repr(plan))
@@ -70,7 +83,7 @@ class Site:
         self.processes.environment["DATABASE_URL"] = self.database.url
         in_lane = "on_end_in_lane" not in product.lacks
         self.form = FORMS[plan.form](self.processes, stack, self._shop_settings(in_lane))
-        self.customers = Customers(self.form.web_ports, plan.seed, self.load.customers)
+        self.customers = Customers(self.form.web_ports, plan.seed, self.load.customers, self.load.at_once)
         evidence = Evidence(self.customers.orders, {}, [], self.load.period_s, in_lane)
         self.judge = Judge(evidence, self.form, self.database, self.providers, self.note)
         self.operator = Operator(self.form, self.database, self.providers, self.judge, self.note)
@@ -94,6 +107,10 @@ class Site:
     def note(self, text: str) -> None:
         with (self.folder / "judge.log").open("a") as log:
             print(time.strftime("%T", time.gmtime()), textwrap.indent(text, "    ").strip(), file=log)
+
+    def report(self, figures: str) -> None:
+        self.note(figures)
+        self.figures.append(figures)
 
     def schedule_renewal(self) -> None:
         period = self.judge.read().next_renewal().ticket

@@ -17,6 +17,7 @@ CALM = Plan(0, "single", "sqlite", "steady", ())
 MAIL_LOSES_RESPONSES = Plan(10, "cluster", "sqlite", "steady", ("failing_customer",))
 BOOKING_DIES = Plan(0, "single", "postgres", "busy", ("handler_raises",), attempts=3)
 MAIL_HANGS = Plan(2, "single", "sqlite", "quiet", ("handler_hangs",))
+FAILOVER = Plan(0, "single", "postgres", "steady", ("failover",))
 
 
 def mutant(name):
@@ -53,6 +54,11 @@ FAULTS = {
         BOOKING_DIES,
         changed("outbox.health.findings", "_open_decisions", "resource.dead", "0"),
         r"rule 2: book-\d+ has stood still",
+    ),
+    "lost effects are not listed": (
+        FAILOVER,
+        changed("outbox.state.losses", "apply_losses", "command.state is CommandState.SUCCEEDED", "False"),
+        r"rule 4: the effect of \S+ is lost, but is not listed",
     ),
     "scheduled work raises an alarm": (
         CALM,

@@ -34,7 +34,7 @@ def shop(applied):
     return Evidence(orders, rows, [(work(name), 100) for name in applied.split()], period_s=10)
 
 
-MOVED = {Exemption.REDRIVEN, Exemption.RESUBMITTED}
+MOVED = {Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED}
 
 
 @pytest.mark.parametrize(
@@ -60,6 +60,14 @@ def test_wrong_effect_is_found_unless_it_is_exempt(applied, fault, excuses):
         assert list(wrong_effects(evidence)) == ([] if exemption in excuses else [found])
 
 
+def test_orders_that_overlap_may_take_effect_in_either_order():
+    evidence = shop("charge-4 charge-1")
+    evidence.orders[1].answered_at = 3.9
+    assert list(wrong_effects(evidence))
+    evidence.orders[1].answered_at = 4.1
+    assert not list(wrong_effects(evidence))
+
+
 def test_late_cancellation_binds_once_the_charge_is_resolved_as_failed():
     evidence = shop("charge-2")
     evidence.orders[2].cancelled_at = 50
@@ -73,6 +81,15 @@ def test_work_is_unfinished_until_a_final_ending_is_reported_back():
     evidence.rows = {1: Row(1, "in-doubt", "succeeded"), 2: Row(2, None, "dead"), 3: Row(3, None, "succeeded")}
     due = {str(each): at for each, at in evidence.unfinished().items()}
     assert due == {"charge-1": 1, "charge-2": 40, "mail-2": 2, "charge-3": 200, "book-3": 3, "renew-2": 110}
+
+
+@pytest.mark.parametrize("exemption", Exemption)
+def test_no_exemption_excuses_work_that_was_never_done(exemption):
+    evidence = shop("mail-1")
+    unfinished = set(evidence.unfinished())
+    evidence.exempt[exemption].update(map(work, ["mail-1", "mail-4", "charge-4", "book-4", "renew-1"]))
+    excused = {work("mail-1")} if exemption is Exemption.REPORTED_BY_DRILL else set()
+    assert set(evidence.unfinished()) == unfinished - excused
 
 
 @pytest.mark.parametrize(
