@@ -108,13 +108,15 @@ class LedgerCheck:
         if steps is not self._steps or self._authority.revoked:
             return
         self._context.node_loop.wake()
-        self._error = error
         if error is None:
+            self._error = None
             with suppress(StopIteration):
                 steps.send(result)(partial(self._continue, steps))
                 return
+        elif self._required:
+            self._error = error
         else:
-            self._required = self._holding = True
+            self._samples_due += 1  # The handlers may be using every connection of their pool, which is no outage.
         self._steps = None
 
     def _take_sample(self) -> _Steps[None]:

@@ -116,6 +116,8 @@ _BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, l
 _FITS = f"total - octet_length(payload) < {BATCH_BYTES}"
 _ROWS_OF = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE
     ORDER BY id LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS}"""
+_STARTED = "date_part('epoch', pg_postmaster_start_time())"
+"""Tells the server that was compared from its successor, even if a pooler has hidden the failover."""
 _FINGERPRINT = f"{_FILES} + extract(epoch FROM pg_postmaster_start_time())::bigint"
 """Changes when the table or a partition is replaced, and when the server restarts."""
 
@@ -149,7 +151,7 @@ WITH state AS MATERIALIZED (
 ), batch AS ({_BATCH} WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS})
 SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE start) < {_LAST},
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
-    (SELECT (to_json(s.*) ->> 'serial')::bigint FROM fencepost_source s WHERE id = 1),
+    (SELECT (to_json(s.*) ->> 'serial')::bigint FROM fencepost_source s WHERE id = 1 AND {_STARTED} = $7),
     {_IS_MIGRATED}, {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
     array_agg(({_ROW}))
@@ -165,7 +167,7 @@ _DELETE = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids),
 _IS_OWNER = "id = 1 AND (cluster, incarnation, term) = ($1::text, $2::bigint, $3::bigint)"
 # The claim is locked first, so that no row is deleted without its stamp if another leader claims the table meanwhile.
 _DELETE_AND_STAMP = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids
-        WHERE (SELECT true FROM fencepost_source WHERE {_IS_OWNER} AND serial >= $6 FOR UPDATE)),
+        WHERE (SELECT true FROM fencepost_source WHERE {_IS_OWNER} AND serial >= $6 AND {_STARTED} = $11 FOR UPDATE)),
     deleted AS (DELETE FROM fencepost_outbox WHERE id = ANY((TABLE locked)::bigint[]) RETURNING {{}}), {{}}
     stamped AS (UPDATE fencepost_source SET history = $7, history_incarnation = $8,
         serial = greatest(serial, $9::bigint), unfinished = $10, taken = taken + (SELECT count(*) FROM deleted)
@@ -241,6 +243,7 @@ class PostgresTable:
         self._quiet_reads = _IDLE_AFTER_READS
         """The number of consecutive reads that found no new row at all."""
         self._migrated = False
+        self._started = 0.0
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
         self._cancellations_since: Sequence[Any] = (None, 0)
@@ -273,7 +276,7 @@ class PostgresTable:
                 state = await self._state(session, "FOR UPDATE")
                 if compared not in (None, state):
                     raise TableChanged
-                self._migrated = await session.fetchval(f"SELECT {_IS_MIGRATED}")
+                self._migrated, self._started = await session.fetchrow(f"SELECT {_IS_MIGRATED}, {_STARTED}")
                 await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
                 self.stamp, compared = state.stamp, state._replace(owner=owner)
                 owner.check(await session.fetchrow(READ_OWNER))
@@ -284,7 +287,9 @@ class PostgresTable:
     async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         self._notified.clear()
         read = _read(await self._connection.text_format(), self._migrated)
-        [result] = await self._connection.fetch(read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id)
+        [result] = await self._connection.fetch(
+            read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id, self._started
+        )
         self._snapshot, self._fingerprint, written, owner, serial, migrated, *doubts, more, found = result
         # The table's columns have changed. Read again, or rows could be executed before their ``not_before`` time.
         if migrated != self._migrated:
@@ -342,7 +347,9 @@ class PostgresTable:
             return await self._connection.fetch(sql, *self._owner, ids, versions, *more)
 
         if stamp and self.stamp:
-            if not (found := await change(_KEEP if keep else _STAMP, done, self.stamp.serial, *stamp[:4])):
+            if not (
+                found := await change(_KEEP if keep else _STAMP, done, self.stamp.serial, *stamp[:4], self._started)
+            ):
                 raise TableChanged
             [(deleted, locked, *stored)] = found
             self.stamp = Stamp(*stored)

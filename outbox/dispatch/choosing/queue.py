@@ -38,6 +38,7 @@ BATCH_BYTES_MAX = 16 << 20
 """The most payload bytes in one batch. Payloads are hashed and archived on the node's loop, which must not stall."""
 EXAMINED_MAX = 2000
 """The most queue items that one call examines, so that the loop does not stall when many become due at once."""
+RECONSIDERED_MAX = 256
 
 
 class SideLine(NamedTuple):
@@ -110,7 +111,7 @@ class DispatchQueue:
     def reconsider(self) -> bool:
         """Examine some of the withheld commands. Returns whether any is withheld no longer."""
         before = len(self.withheld)
-        for _ in range(min(before, EXAMINED_MAX)):
+        for _ in range(min(before, RECONSIDERED_MAX)):
             command, _ = self.withheld.popitem(last=False)
             if self.startable(command):
                 self.changed(command)

@@ -22,6 +22,7 @@ from .events import (
     DispatchWanted,
     Event,
     KnownRowRead,
+    LogState,
     Refuse,
     StepDown,
     Why,
@@ -48,6 +49,8 @@ class AgreementGate(SourceGate):
         """The term of the first leader that this process has known. The cluster runs once any leader since has acted.
         """
         self._since = 0
+        self._log = records.state()
+        """The log's state in this turn of the loop, as long as commands may be withheld."""
         self._keeping: Collection[str] = ()
         self._unanswered: set[str] = set()
         self.unread: set[str] = set()
@@ -78,8 +81,8 @@ class AgreementGate(SourceGate):
                 return True
         return False
 
-    def _ask(self, event: Event) -> Cause | None:
-        refused = refusal(log := self._records.state(committed=True), event)
+    def _ask(self, event: Event, log: LogState) -> Cause | None:
+        refused = refusal(log, event)
         return self._records.messages(log).refusal(refused) if refused else None
 
     def _last_active(self) -> FencingToken:
@@ -92,7 +95,7 @@ class AgreementGate(SourceGate):
 
     def halt(self) -> Cause | None:
         """Why the cluster takes no write and dispatches nothing."""
-        return self._ask(DispatchWanted()) if self._disagrees() else None
+        return self._ask(DispatchWanted(), self._records.state(committed=True)) if self._disagrees() else None
 
     def may_halt(self) -> bool:
         """Whether this leader has yet to make the comparison that could halt it."""
@@ -116,12 +119,11 @@ class AgreementGate(SourceGate):
             self._token, self._since, self.checking, self.entered = token, self._loop.now(), set(), set()
             self._unanswered = set(self._records.defined if self._has_just_started(token) else ())
             self.unread = set(self._keeping if self._last_active().incarnation < token.incarnation else ())
-        disagrees = self._disagrees()
-        self.withholds = disagrees or bool(self._machine.losses.open)
+        self.withholds = self._disagrees() or bool(self._machine.losses.open)
         self.checks_ledgers = self._compares and self._machine.level >= RECEIPTS_LEVEL
-        if not (disagrees or self._unanswered or self.unread or self.checking):
+        if not (self.withholds or self._unanswered or self.unread or self.checking):
             return None
-        log = self._records.state(committed=True)
+        log = self._log = self._records.state(committed=True)
         # A newer copy of this log may have pruned the records of the successes that this log remembers.
         self.checks_ledgers &= not any(
             is_behind(log, each) and not is_overtaken(log, key, each) for key, each in log.disagreements()
@@ -129,10 +131,10 @@ class AgreementGate(SourceGate):
         if not (patient := self._loop.now() < self._since + FIRST_ANSWER_S * SECOND):
             self._unanswered.clear()
         unread = self.unread - self.entered or self.unread
-        return self._ask(DispatchWanted(self._unanswered, unread, self.checking, patient))
+        return self._ask(DispatchWanted(self._unanswered, unread, self.checking, patient), log)
 
     def why_withheld(self, command: CommandRecord) -> str:
-        return "; ".join(self._ask(CommandDue(command)) or ()) if self.withholds else ""
+        return "; ".join(self._ask(CommandDue(command), self._log) or ()) if self.withholds else ""
 
     def were_read_since(self, time_ns: int) -> bool:
         return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._were_read_since(time_ns)

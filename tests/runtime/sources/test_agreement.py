@@ -134,7 +134,7 @@ async def test_empty_log_halts_until_the_right_one_is_back_or_the_loss_is_accept
         await take(shop, "d")
         await reaches(shop, "d", "succeeded")
         assert await agrees(shop)
-        assert "known" in (await cli(shop, "log", "tail")).stdout
+        assert "known" in (await cli(shop, "log", "tail", "-n", 100)).stdout
 
 
 @only_sqlite

@@ -9,7 +9,16 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.base.errors import ResourceUnavailable, StaleLeader, WrongCluster
-from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, Skipped, qualified
+from fencepost.runtime.sources.table import (
+    BATCH_BYTES,
+    BATCH_ROWS,
+    TEXT_BYTES_MAX,
+    Owner,
+    Skipped,
+    Stamp,
+    TableChanged,
+    qualified,
+)
 
 from .support import only_postgres, only_sqlite
 
@@ -230,3 +239,13 @@ async def test_an_application_needs_only_the_insert_privilege(shop):
         shop.execute("SET LOCAL ROLE app; SET LOCAL search_path = ''")
         sql = "INSERT INTO public.fencepost_outbox(resource, effect, payload) VALUES ('a', 'b', '1'::jsonb)"
         assert shop.execute(sql).rowcount == 1
+
+
+@only_postgres
+async def test_another_server_behind_the_same_connection_is_compared_before_any_read_or_stamp(shop, table):
+    table._started -= 1
+    with pytest.raises(TableChanged):
+        await table.read(Skipped())
+    with pytest.raises(TableChanged):
+        await table.settle([], [], Stamp("history", 1, 5))
+    assert (await table.state()).stamp == Stamp()
