@@ -48,10 +48,13 @@ def assess(facts: Facts) -> list[Finding]:
     return sorted(found, key=lambda each: list(Severity).index(each.severity))
 
 
+HALTED = "the cluster has halted"
+
+
 def without_echoes(findings: list[Finding]) -> list[Finding]:
     """A halt makes every resource and source unavailable. Only the disagreement itself says why, and what to do."""
     halts = {each.message for each in findings if each.cause == "disagreement" and each.severity is Severity.FAILING}
-    brief = partial(replace, message="the cluster has halted", remedy="")
+    brief = partial(replace, message=HALTED, remedy="")
     return [brief(each) if each.cause != "disagreement" and each.message in halts else each for each in findings]
 
 

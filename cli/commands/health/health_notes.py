@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ....api.findings import findings_of, halts_of
 from ....api.status import Status
 from ....base.values import UNPRINTABLE, suggested
+from ....outbox.health.findings import HALTED
 from ....outbox.status import Finding, Health, HealthState, Severity, deciding
 from ....raft.reports import Pause
 from ...output import Renderer
@@ -26,8 +27,11 @@ class Reading(NamedTuple):
     health: Health | None = None
     pause: Pause | None = None
     defined: bool = True
-    halted: bool = False
-    """Whether the subject fails only because the cluster has halted, which another subject's finding explains."""
+
+    @property
+    def halted(self) -> bool:
+        """Whether the subject fails only because of a halt, which another subject's finding explains."""
+        return self.cause is not None and self.cause.message == HALTED
 
     @property
     def cause(self) -> Finding | None:
@@ -35,8 +39,6 @@ class Reading(NamedTuple):
 
     @property
     def state(self) -> str:
-        if self.halted:
-            return HealthState.FAILING
         return self.cause.state if self.cause else HealthState.OK if self.health or not self.defined else "unknown"
 
     @property
@@ -95,12 +97,7 @@ def of_all(status: Status) -> list[Reading]:
         found.setdefault((finding.subject, finding.name), []).append(finding)
     defined = [(("resource", name), each.health, each.pause) for name, each in sorted(status.resources.items())]
     defined += [(("source", name), each.health, None) for name, each in status.sources.items()]
-    readings, halts = [], halts_of(status)
-    for key, health, pause in defined:
-        halted = health and any(
-            each.message == health.last_error and (each.subject, each.name) != key for each in halts
-        )
-        readings.append(Reading(*key, found.pop(key, []), health, pause, halted=bool(halted)))
+    readings = [Reading(*key, found.pop(key, []), health, pause) for key, health, pause in defined]
     return readings + [Reading(*key, findings, defined=False) for key, findings in found.items()]
 
 
@@ -110,7 +107,7 @@ def of_resources(status: Status) -> list[Reading]:
 
 def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
     for each in readings:
-        if each.cause or each.halted:
+        if each.cause:
             yield f"{each.subject} {each.name}: {each.summary(render)}"
             yield from (f"  {line}" for line in each.details(render))
 
@@ -119,7 +116,7 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
     """The findings that the summaries leave out. ``remedies`` adds the remedy of the one that each summary shows."""
     for reading in readings:
         for each in reading.findings:
-            if remedies or each is not reading.cause:
+            if each.message != HALTED and (remedies or each is not reading.cause):
                 what = "remedy" if each is reading.cause else _printable(each.message)
                 yield f"{each.subject} {each.name}: {what}:  {_remedy(each)}".removesuffix(":  ")
 
@@ -129,5 +126,5 @@ def status_lines(status: Status, render: Renderer) -> Iterator[str]:
         yield "the cluster has halted: it executes nothing, and refuses the writes of clients"
     if readings := of_all(status):
         yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)
-    yield from trouble_lines(readings, render)
+    yield from trouble_lines([each for each in readings if not each.halted], render)
     yield from finding_lines(readings)

@@ -14,6 +14,8 @@ const BLOCKED_BECAUSE = {
   retrying: "is being retried",
 };
 
+/** The message of the findings that merely follow from a halt. */
+const HALTED = "the cluster has halted";
 const isHalt = ({ cause, severity }) => cause === "disagreement" && severity === "failing";
 
 /**
@@ -94,7 +96,7 @@ function* nodeFindings(cluster) {
 /** The node has made the findings. The page only gives them links. */
 function* healthFindings({ leader, best, resources, sources }) {
   for (const { subject, name, severity, cause, message, remedy, command } of best.findings) {
-    if (cause === "starting") continue;
+    if (cause === "starting" || message === HALTED) continue;
     const who = [{ resource: "", source: "Source ", cluster: "Cluster " }[subject],
       subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);

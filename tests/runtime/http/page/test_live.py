@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from fencepost import Command, Wait
 from fencepost.base.errors import LeaseLost
 from fencepost.jepsen.cluster.local import node_command
+from fencepost.outbox.health.findings import HALTED
 
 from ....cli.running import environment
 from ....deploy.files import alerts, dashboard_queries
@@ -252,6 +253,7 @@ async def test_a_halt_is_explained_once(page, site):
         halt = {"subject": "source", "name": "shop", "severity": "failing", "cause": "disagreement"}
         for node in body["nodes"]:
             node["findings"] = [halt | {"message": "an older copy", "remedy": "put it back"}]
+            node["findings"].append(halt | {"cause": "errors", "message": HALTED})
             for each in (*node["resources"].values(), *node["sources"].values()):
                 each["health"] = {"state": "failing", "last_error": "an older copy", "remedy": "put it back"}
         await route.fulfill(json=body)
@@ -262,4 +264,4 @@ async def test_a_halt_is_explained_once(page, site):
     await shows(page, "The cluster has halted")
     text = await page.locator("main").inner_text()
     await page.unroute_all(behavior="wait")
-    assert (text.count("an older copy"), text.count("put it back")) == (1, 1)
+    assert (text.count("an older copy"), text.count("put it back"), text.count("has halted")) == (1, 1, 1)
