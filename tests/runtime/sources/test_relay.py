@@ -143,7 +143,7 @@ async def test_relay_that_lost_its_right_to_act_submits_nothing_although_its_nod
 
 
 @only_sqlite
-@pytest.mark.parametrize("step", ["memory", "wait", "survey"])
+@pytest.mark.parametrize("step", ["state", "wait", "survey"])
 @pytest.mark.parametrize("error", [None, OSError(), TableChanged()])
 async def test_relay_ends_with_its_node_although_a_driver_loses_the_cancellation(shop, monkeypatch, step, error):
     real, close, waiting, closed = getattr(SqliteTable, step), SqliteTable.close, [], []
