@@ -46,8 +46,6 @@ class Ledger:
         """
         self.endings_kept_to = 0
         """After a restore: the backup or the source holds every ending up to this index of the lost log."""
-        self.went_back = False
-        """Whether the nodes were started on empty disks or on older copies, in this incarnation or the one before."""
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
         """Entries up to this index are committed, but their contents are unknown."""
@@ -127,7 +125,6 @@ class Ledger:
         ledger = Ledger(self.world, self.incarnation + 1)
         ledger.forced_index = kept_index + 1 if forced else 0
         ledger.redriven = set(self.redriven)
-        ledger.went_back = self.went_back
         database = self.world.database
         # The leader keeps an ending before it stores a stamp of a later time.
         kept_ns = database.serial() if database and database.keep_ns else 0

@@ -38,6 +38,14 @@ LIMITS_FOR_NS = 20 * SECOND
 POLL_NS = 100 * MILLISECOND
 
 
+def lift_limits(world: World) -> None:
+    for resource in world.resources.values():
+        if resource.spec.dispatch.limits != Limits():
+            resource.spec = resource.spec._replace(dispatch=replace(resource.spec.dispatch, limits=Limits()))
+            for name in world.names:
+                world.define(name, resource.name, resource.spec)
+
+
 class Liveness:
     def __init__(self, world: World, stage: Stage, load: Load, nodes: int) -> None:
         self._nodes = nodes
@@ -57,7 +65,7 @@ class Liveness:
         """Run until the cluster has recovered. Raises :class:`Violation` on timeout."""
         world = self._world
         began_ns = world.now_ns
-        world.later(LIMITS_FOR_NS, self._lift_limits)
+        world.later(LIMITS_FOR_NS, lift_limits, world)
         self._until(self._no_leader, LEADER_WITHIN_NS)
         self._load.stop()
         self._until(self._why_not_recovered)
@@ -72,13 +80,6 @@ class Liveness:
         self._until(self._why_not_recovered)
         self._stage.retire()
         world.note("alive")
-
-    def _lift_limits(self) -> None:
-        for resource in self._world.resources.values():
-            if resource.spec.dispatch.limits != Limits():
-                resource.spec = resource.spec._replace(dispatch=replace(resource.spec.dispatch, limits=Limits()))
-                for name in self._world.names:
-                    self._world.define(name, resource.name, resource.spec)
 
     def _until(self, problem: Callable[[], str], within_ns: int = ALIVE_WITHIN_NS) -> None:
         """Run until ``problem`` returns an empty string."""
@@ -141,7 +142,7 @@ class Liveness:
 
     def _open_submissions(self) -> str:
         if self._world.database is not None and (rows := self._world.database.operation_ids()):
-            if self._world.database.restored:
+            if self._world.database.has_unnamed_rows:
                 self._world.database.delete_refused()
             return f"rows are still in the table: {rows}"
         for client in self._stage.pipelining:

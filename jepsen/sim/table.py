@@ -46,6 +46,8 @@ class Database:
         self.withdrawn: set[str] = set()
         """The operation ids of the rows that an operator or a restore of this database has removed."""
         self.restored = False
+        self.has_unnamed_rows = False
+        """Whether rows without receipts may have come back. The cluster refuses those, and an operator deletes them."""
         self.on_stamp: Callable[[], None] = lambda: None
         """Called after each transaction that has stored another stamp."""
         self.serials: set[int] = set()
@@ -101,6 +103,11 @@ class Database:
         self.withdrawn |= rows - self.commands()
         self.cancelled |= dict.fromkeys(cancellations - self.cancellations(), False)
 
+    def copy_from(self, other: Database) -> None:
+        self.connection.deserialize(other.connection.serialize())
+        self.keep_ns, self.waited_for = other.keep_ns, other.waited_for
+        self.inserted, self.cancelled = set(other.inserted), dict(other.cancelled)
+
     def cancellations(self) -> set[str]:
         """The operation ids whose cancellations are still in the table."""
         return self._ids("=")
@@ -112,6 +119,17 @@ class Database:
     def _ids(self, comparison: str) -> set[str]:
         query = f"SELECT operation_id FROM fencepost_outbox WHERE (resource, effect) {comparison} (?, ?)"
         return {name for (name,) in self.connection.execute(query, CANCELLATION)}
+
+    def refused(self) -> dict[str, str]:
+        """The error code of each refused row, by operation id."""
+        rows = self.connection.execute("SELECT operation_id, error FROM fencepost_outbox WHERE error IS NOT NULL")
+        return {name: error.partition(":")[0] for name, error in rows}
+
+    def rename(self, old: str, new: str) -> None:
+        self.inserted.add(new)
+        with self.connection:
+            query = "UPDATE fencepost_outbox SET operation_id = ?, error = NULL WHERE operation_id = ?"
+            self.connection.execute(query, (new, old))
 
     def delete_refused(self) -> None:
         with self.connection:

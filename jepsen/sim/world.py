@@ -78,6 +78,8 @@ class World:
         self.level = level
         """The feature level with which a new cluster starts."""
         self.incarnation = 1
+        self.wrong_disks = False
+        """Whether the nodes begin on empty disks or older copies, after another log has used source and resources."""
         self.seed = seed
         self.options = options or Options()
         self.disk_settings = disk or DiskSettings()

@@ -195,6 +195,10 @@ class OutcomeRecorded(Property):
             raise self.broken(f"{what}, and no reason is on record")
         elif state is CommandState.IN_DOUBT and guarantee is Guarantee.FENCED and not stopped:
             raise self.broken(f"{what}: a fenced resource leaves only expired or cancelled commands in doubt")
+        elif operation.error.startswith("LANE_SUPERSEDED") and (
+            not restored or operation.operation_id in self.ledger.redone
+        ):
+            raise self.broken(f"{what}: its lane has passed it ({operation.error})")
         elif operation.operation_id in self.ledger.unknowable:
             return
         elif state is CommandState.DEAD and guarantee is Guarantee.FENCED and count and not restored:
@@ -232,7 +236,9 @@ class LaneOrder(Property):
         for lane in [lane for lane in self._last if lane[0] == resource.name]:
             del self._last[lane]
         for done in resource.store.operations:
-            if done.resource == resource.name and done.lane:
+            # The indexes of another log say nothing about the order in this one.
+            is_ours = done.token.incarnation == self.ledger.incarnation and not self.ledger.world.wrong_disks
+            if done.resource == resource.name and done.lane and is_ours:
                 self._last[resource.name, done.lane] = (done.log_index, done.operation_id, 0)
 
 

@@ -61,7 +61,7 @@ class NoFalseAlarm(Property):
     name = "no false alarm"
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
-        if not self.ledger.went_back and any(entry.kind == EntryKind.CLUSTER for entry in entries):
+        if not self.ledger.world.wrong_disks and any(entry.kind == EntryKind.CLUSTER for entry in entries):
             database = self.ledger.world.database
             expected = database and (database.restored or (self.ledger.incarnation > 1 and not database.keep_ns))
             for each in node.node.sources.records.disagreements():

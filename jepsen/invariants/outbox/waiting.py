@@ -67,7 +67,7 @@ class BoundedWait(Property):
         leader = world.leader()
         if leader is None or not _is_idle(leader):
             return
-        if self.ledger.went_back and world.incarnation == 1 and reports_disagreement(world):
+        if world.wrong_disks and world.incarnation == 1 and reports_disagreement(world):
             return  # On the wrong disks, work may wait for the operator.
         if self._term != (term := (world.incarnation, leader.raft.current_term)):
             self._term, self._rows, self._commands = term, {}, {name: {} for name in world.resources}

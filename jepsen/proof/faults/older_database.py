@@ -1,0 +1,219 @@
+"""The application's database goes back in time. The operator follows the printed remedy, and the work goes on."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+from ....base.errors import OperationIdReused
+from ....base.units import MILLISECOND, SECOND
+from ....outbox.resource import Guarantee
+from ....outbox.state.command_state import CommandState
+from ....outbox.state.loss_table import EFFECT_LOST, Lost
+from ....outbox.state.receipt import RECEIPTS_LEVEL
+from ....outbox.state.record import TERMINAL, CommandRecord
+from ....runtime.sources.rows import note_of_source
+from ...invariants.outbox.losses import missing_effects, row_of
+from ...invariants.outbox.rows import reports_disagreement
+from ...sim.table import SOURCE, Database
+from ..liveness import lift_limits
+from ..stage import Stage
+from .forgetting import WATCH_NS, ask, heal, insert, is_taken, require, restart, within
+from .kind import kind, number, one_of
+
+LANES = ("", "customer.a", "customer.b")
+RECURRING = "recurring"
+"""The id of a row that is lost, and that the older database gives out again."""
+PAGE = 7
+
+Loss = tuple[str, str]
+"""What is lost, and the operation id."""
+
+
+@kind(
+    "source.restore",
+    one_of("to", "backup", "standby", "standby", "standby", "idle-standby"),
+    one_of("effects", 0, 1, 1),
+    one_of("nodes", "running", "running", "leader-killed", "killed"),
+    one_of("cancel", 0, 1),
+    number("pick", 0, 999),
+)
+def restore_source(stage: Stage, to: str, effects: int, nodes: str, cancel: int, pick: int) -> bool:
+    """The database goes back ``to`` a backup that is made now, or to a standby that lacks the last seconds. An idle
+    standby lacks no transaction of the application. With ``effects``, the first resource is in the same database.
+    """
+    if (database := stage.world.database) is None:
+        return False
+    fault = OlderDatabase(stage, database, bool(effects), Random(pick))
+
+    def finale() -> None:
+        # If both sides went back, neither would have the rows in between.
+        if stage.disaster is None and heal(stage, database) and fault.prepare(to):
+            stage.happened["source.restore"] += 1
+            fault.go_back(nodes, breaks_connections=to != "backup")
+            fault.require_findings()
+            fault.repair(cancel=bool(cancel), interrupted=nodes == "leader-killed")
+            fault.work_on()
+
+    stage.finale = finale
+    return False
+
+
+def _is_cancelled_by_source(command: CommandRecord) -> bool:
+    asked = any(each.note.endswith(note_of_source(SOURCE)) for each in command.history)
+    return asked and command.state is CommandState.CANCELLED
+
+
+class OlderDatabase:
+    def __init__(self, stage: Stage, database: Database, effects: bool, random: Random) -> None:
+        self._stage, self._world, self._ledger = stage, stage.world, stage.properties.ledger
+        self._database = database
+        self._resource = stage.resource(0)
+        self._has_effects = effects and self._resource.spec.guarantee is Guarantee.FENCED
+        self._random = random
+        self._backups = database.backup(), self._resource.backup()
+        self._is_named = False
+        """Whether the cluster certainly has a receipt for every row that it took since the backup."""
+
+    def _orders(self, count: int, due_s: int = 0) -> list[str]:
+        names = [f"order-{len(self._world.submitted) + place}" for place in range(count)]
+        due_ns = due_s and self._world.elect().loop.cluster_time_ns() + due_s * SECOND
+        for name in names:
+            insert(self._stage, name, self._random.choice(LANES), due_ns, self._random.choice((0, 0, 1)))
+        return names
+
+    def _kill_leader(self) -> None:
+        if leader := self._world.leader():
+            self._world.kill(leader.name)
+
+    def prepare(self, to: str) -> bool:
+        """Make the work that will come back or be lost. Returns False if the cluster takes no rows."""
+        world, database = self._world, self._database
+        lift_limits(world)
+        for name in list(world.elect().applier.cluster.pauses):
+            ask(self._stage, "resource.resume", name=name)
+        insert(self._stage, "unwanted", due_ns=world.elect().loop.cluster_time_ns() + 60 * SECOND)
+        if not within(world, lambda: not database.operation_ids(), seconds=10):
+            return False
+        self._orders(6)
+        if to != "backup":
+            self._backups = database.backup(), self._resource.backup()
+            self._is_named = world.elect().machine.level >= RECEIPTS_LEVEL
+        if to != "idle-standby":
+            database.cancel("unwanted", in_time=False)
+            self._orders(4)
+            insert(self._stage, RECURRING)
+            if not is_taken(world, database, RECURRING):
+                return False
+        world.run_for(WATCH_NS)
+        if to != "idle-standby":
+            self._orders(3)
+            self._orders(3, due_s=3)
+            # The database goes back while these rows are unread, submitted, running or done.
+            deadline_ns, last = world.now_ns + SECOND, self._ledger.last_index + self._random.randrange(16)
+            world.run_until(lambda: self._ledger.last_index >= last or world.now_ns >= deadline_ns)
+        return True
+
+    def go_back(self, nodes: str, *, breaks_connections: bool) -> None:
+        self._world.note("the database goes back")
+        if nodes == "killed":
+            restart(self._world)
+        elif nodes == "leader-killed":
+            self._world.later(self._random.randrange(2 * SECOND), self._kill_leader)
+        self._database.restore(self._backups[0])
+        self._database.server += breaks_connections
+        if self._has_effects:
+            self._resource.restore(self._backups[1])
+        if RECURRING in self._database.lost_rows:
+            insert(self._stage, RECURRING)
+        self._orders(self._random.choice((0, 3)))
+
+    # -- what is lost, and what the cluster says --------------------------------------------------
+
+    def _lost(self) -> set[Loss]:
+        """What the database and the resources lack of the commands that the committed log remembers."""
+        machine, database = self._ledger.reference.at_end().machine, self._database
+        lost: set[Loss] = {(Lost.EFFECT, name) for name in missing_effects(self._world, machine)}
+        for name in (*machine.commands, *machine.follow_ups) if machine.level >= RECEIPTS_LEVEL else ():
+            if (command := machine.commands.get(row := row_of(machine, name))) is None:
+                continue
+            if row in database.lost_rows and (command.receipt or self._is_named):
+                lost.add((Lost.ROW, name))
+            elif name in database.lost_cancellations and _is_cancelled_by_source(command):
+                lost.add((Lost.CANCELLATION, name))
+        return lost
+
+    def _listed(self) -> list[dict[str, Any]]:
+        pages = [ask(self._stage, "cluster.losses", limit=PAGE).value]
+        while after := pages[-1]["next_after"]:
+            pages.append(ask(self._stage, "cluster.losses", limit=PAGE, after=after).value)
+        return [each for page in pages for each in page["commands"]]
+
+    def _require_list(self) -> None:
+        for _ in range(5):
+            self._world.elect()
+            self._world.run_for(WATCH_NS)
+            listed, lost = {(each["lost"], each["id"]) for each in self._listed()}, self._lost()
+            if listed == lost:
+                break
+        require(listed == lost, f"the list of losses lacks {sorted(lost - listed)}, and adds {sorted(listed - lost)}")
+        causes = {each.cause for each in self._world.elect().health.findings()}
+        lacks_effects = any(what == Lost.EFFECT for what, _ in lost)
+        require(("lost-effects" in causes) == lacks_effects, f"health has {causes}, and lost are {sorted(lost)}")
+        if self._database.lost_rows:
+            require("disagreement" in causes, "health does not report the restored source")
+        elif self._is_named:
+            require("disagreement" not in causes, "health reports a source whose rows have merely come back")
+
+    def require_findings(self) -> None:
+        self._require_list()
+        if self._random.random() < 0.5:
+            restart(self._world)
+            self._require_list()
+        lost = self._lost()
+        for name, code in self._database.refused().items() if self._is_named else ():
+            cause = (Lost.EFFECT if code == EFFECT_LOST else Lost.ROW, name)
+            require(cause in lost, f"the row of {name!r} has merely come back, and is refused with {code}")
+        self._require_refusal()
+
+    def _require_refusal(self) -> None:
+        if RECURRING in self._database.lost_rows:
+            is_refused = within(self._world, lambda: self._database.refused().get(RECURRING) == OperationIdReused.code)
+            require(is_refused, "a new row under the id of a lost one is not refused")
+
+    # -- the remedy, and more work ----------------------------------------------------------------
+
+    def repair(self, *, cancel: bool, interrupted: bool) -> None:
+        stage, listed = self._stage, self._listed()
+        cancel = cancel and self._world.elect().machine.level >= RECEIPTS_LEVEL
+        if interrupted:
+            self._world.later(self._random.randrange(300 * MILLISECOND), self._kill_leader)
+        for name in sorted({each["name"] for each in listed if each["lost"] == Lost.EFFECT}):
+            require((job := ask(stage, "cluster.redo", resource=name)).done, f"the remedy is refused: {job}")
+        orphans = self._ledger.redone.intersection(each["id"] for each in listed if each["row_lost"])
+        require(not orphans, f"these commands were redone although their rows are lost: {sorted(orphans)}")
+        require((job := ask(stage, "cluster.accept", name=SOURCE, cancel=cancel)).done, f"the remedy is refused: {job}")
+        commands = self._ledger.reference.at_end().machine.commands
+        for command in filter(None, (commands.get(each["id"]) for each in listed if each["held"] and cancel)):
+            # An operator may have redriven or resolved the command meanwhile.
+            decided = command.operation_id in self._ledger.redriven or command.state in TERMINAL
+            require(
+                command.cancel_ns or (decided and command.attempt) or command.deadline_ns, f"{command} is not cancelled"
+            )
+        self._world.run_for(WATCH_NS)
+        self._world.elect()
+        require(not reports_disagreement(self._world), "health still reports a loss that was accepted")
+        left = [each for each in self._listed() if each["row_lost"] or not each["follows"]]
+        require(not left, f"these losses are left after the remedy: {left}")
+
+    def work_on(self) -> None:
+        """The rest of the run requires that this work ends, and that the rows which came back leave the table."""
+        self._require_refusal()
+        if RECURRING in self._database.lost_rows:
+            self._database.delete(RECURRING)
+            insert(self._stage, RECURRING)
+            self._require_refusal()
+            self._world.submitted["renamed"] = self._world.submitted[RECURRING]._replace(operation_id="renamed")
+            self._database.rename(RECURRING, "renamed")
+        self._database.has_unnamed_rows = not self._is_named
+        self._orders(6)

@@ -1,0 +1,149 @@
+"""All nodes start on the wrong disks. The run follows both ways out: the right disks, and the printed remedy."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ....base.units import SECOND
+from ....outbox.requests import Wait
+from ....outbox.resource import Guarantee
+from ...invariants import final_scan
+from ...invariants.outbox.rows import reports_disagreement
+from ...sim.files.disk import SimDisk
+from ...sim.table import Database
+from ...sim.users.load import Load, LoadSettings
+from ...sim.world import World
+from ..disaster import Disaster, keep_disk
+from ..liveness import Liveness
+from ..recovering import delete_executed_rows
+from ..stage import Stage
+from .forgetting import WATCH_NS, ask, heal, insert, is_taken, require, restart, within
+from .kind import kind, one_of
+
+LANE = "regular"
+LANES_MAX = 8
+
+
+@kind("cluster.wrong-disks", one_of("disks", "empty", "older"), one_of("due_s", 0, 30, 30))
+def wrong_disks(stage: Stage, disks: str, due_s: int) -> bool:
+    """All nodes run for a while on empty disks, or on older copies of their own. Then the right disks come back."""
+    if stage.world.database is not None:
+        stage.finale = partial(_wrong_disks, stage, stage.world.database, disks == "older", due_s)
+    return False
+
+
+def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> None:
+    world, ledger = stage.world, stage.properties.ledger
+    if (leader := heal(stage, database)) is None:
+        return
+    intact = [node for node in world.members() if not stage.is_lost(node.name)]
+    disks, copied_at = {node.name: node.host.disk.after_kill() for node in intact if older}, ledger.last_index
+    insert(stage, "earlier", LANE)
+    insert(stage, "forgotten", due_ns=due_s and leader.loop.cluster_time_ns() + due_s * SECOND)
+    if not is_taken(world, database, "forgotten") or not leader.leads:
+        return
+    stage.happened["cluster.wrong-disks"] += 1
+    pending = leader.machine.pending[stage.resource(0).name].values()
+    must_halt = any(each.operation_id == "forgotten" for each in pending)
+    for name in world.names:
+        stage.end(name, None, world.kill)
+    insert(stage, "meanwhile", LANE)
+    with _second_world(world, database, disks) as second:
+        assert second.database is not None
+        wrong = Stage(second)
+        wrong.properties.ledger.unknowable = ledger.successor(
+            copied_at, ledger.term_at(copied_at), forced=True
+        ).unknowable
+        _require_report(wrong, second.database, must_halt)
+        if must_halt:  # Otherwise the other log was free to take rows, and the right disks would lack those.
+            database.connection.deserialize(second.database.connection.serialize())
+        absent_ns = second.now_ns - world.now_ns
+        _work_on(_follow_remedy(wrong, older))
+    world.run_for(absent_ns)
+
+
+def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -> World:
+    """The same machines on other disks, with copies of the table and the resources.
+
+    The properties assume one log in each incarnation, so the other log gets a world and properties of its own.
+    """
+    second = World(
+        -1 - world.seed,
+        world.first_members,
+        options=world.options,
+        resources=[each.spec for each in world.resources.values()],
+        disk=world.disk_settings,
+        application=world.application,
+        on_end=world.on_end,
+        source=True,
+    )
+    second.wrong_disks = True
+    second.run_for(world.now_ns)
+    assert second.database is not None
+    second.database.copy_from(database)
+    second.submitted = dict(world.submitted)
+    second.database.withdrawn = set(world.submitted) - database.commands()
+    for name, resource in world.resources.items():
+        vars(second.resources[name].store).update(vars(resource.backup()))
+        second.resources[name].lost_effects = set(resource.lost_effects)
+    for name in world.names:
+        if name not in second.hosts:
+            second.add_node(name)
+        second.hosts[name].skew_ns = world.hosts[name].skew_ns
+        second.hosts[name].earlier_skews_ns = list(world.hosts[name].earlier_skews_ns)
+    for name in disks or world.first_members:
+        if disks:
+            second.hosts[name].disk.restore(disks[name])
+        second.start(name)
+    return second
+
+
+def _require_report(stage: Stage, database: Database, must_halt: bool) -> None:
+    world, rows = stage.world, database.operation_ids()
+    reports = partial(reports_disagreement, world)
+    writes = [
+        stage.other_client().submit("direct", lane=LANE, wait=Wait.COMMITTED),
+        stage.other_client().propose("proposal", b'["write","wrong disks",1]'),
+    ]
+    require(within(world, reports), "health does not report the wrong disks")
+    world.run_for(WATCH_NS)
+    restart(world)
+    require(within(world, reports), "after a restart, health does not report the wrong disks")
+    world.run_for(WATCH_NS)
+    if must_halt:
+        sent = [each.operation_id for it in world.resources.values() for call in it.calls for each in call.attempts]
+        require(database.operation_ids() == rows, "a log that lacks unfinished commands took rows")
+        require(not sent, f"a log that lacks unfinished commands sent {sent}")
+        require(not any(job.done for job in writes), f"a log that lacks unfinished commands took a write: {writes}")
+
+
+def _follow_remedy(stage: Stage, older: bool) -> Stage:
+    """Accept the loss, unless that is refused or risks repeats. Otherwise recover one node as a new incarnation."""
+    world = stage.world
+    is_fenced = any(each.spec.guarantee is Guarantee.FENCED for each in world.resources.values())
+    delete_executed_rows(world)
+    if (is_fenced or not older) and ask(stage, "cluster.accept").done:
+        return stage
+    require(within(world, partial(reports_disagreement, world)), "a refused acceptance has ended the finding")
+    leader = world.leader()
+    assert leader is not None
+    advice = [each.remedy for each in leader.sources.records.disagreements()]
+    require(any("--incarnation 2" in each for each in advice), f"no remedy begins a new incarnation: {advice}")
+    stage = stage.recover(Disaster("cluster.force", SECOND, keep_disk(stage, leader.name)))
+    stage.supervise()
+    world.elect()
+    world.run_for(WATCH_NS)
+    require(ask(stage, "cluster.accept").done, "the recovered cluster does not accept what it lacks")
+    return stage
+
+
+def _work_on(stage: Stage) -> None:
+    """The lanes that the lost log had used get more work, which has to end like any other."""
+    world = stage.world
+    for which, resource in enumerate(world.resources.values()):
+        for _, lane in list(resource.store.lanes)[-LANES_MAX:]:
+            insert(stage, f"later-{len(world.submitted)}", lane, which=which)
+    stage.heal()
+    Liveness(world, stage, Load(world, LoadSettings(clients=0)), len(world.first_members)).check_recovery()
+    require(not reports_disagreement(world), "health still reports the wrong disks after the remedy")
+    final_scan(world)
