@@ -209,11 +209,15 @@ def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
 
 
 def _is_kept_row(ledger: Ledger, entry: Entry) -> bool:
-    """A restored cluster enters a kept row as due since it was written, or at its own later time."""
+    """A restored cluster enters a kept row as due since it was written, or at its own later time. It drops the
+    deadline of a command that had failed, so that it can record that ending again.
+    """
     command, database = ledger.commands.get(entry.index), ledger.world.database
     if not (ledger.incarnation > 1 and command and database and database.keeps(command.operation_id)):
         return False
     row = ledger.world.submitted[command.operation_id]
+    if command.operation_id in ledger.failed_before and not command.deadline_ns:
+        row = row._replace(deadline_ns=0)
     in_time = row.not_before_ns <= command.not_before_ns <= max(row.not_before_ns, entry.time_ns)
     return in_time and command._replace(not_before_ns=row.not_before_ns) == row
 

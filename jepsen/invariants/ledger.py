@@ -46,6 +46,8 @@ class Ledger:
         """
         self.endings_kept_to = 0
         """After a restore: the backup or the source holds every ending up to this index of the lost log."""
+        self.failed_before: set[str] = set()
+        """After a restore: the ids of the commands that had failed or become dead letters in the lost log."""
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
         """Entries up to this index are committed, but their contents are unknown."""
@@ -129,6 +131,9 @@ class Ledger:
         # The leader keeps an ending before it stores a stamp of a later time.
         kept_ns = database.serial() if database and database.keep_ns else 0
         ledger.endings_kept_to = max([kept_index, *(each.index for each in self.committed if each.time_ns < kept_ns)])
+        commands = self.reference.at_end().machine.commands.values()
+        failed = {each.operation_id for each in commands if any(row.state in ("failed", "dead") for row in each.rows)}
+        ledger.failed_before = self.failed_before | failed
         later = (name for name, index in self.first_index.items() if index > kept_index)
         ledger.unknowable = self.unknowable | {name for name in later if not (database and database.keeps(name))}
         lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if is_outbox(each, REDRIVE))

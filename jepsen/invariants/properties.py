@@ -138,7 +138,7 @@ class Properties(Observer):
         self.known_before: dict[str, MemoryStore] = {}
         """The initial contents of resources that did not start empty."""
         for resource in world.resources.values():
-            if resource.store.fences or resource.store.operations:
+            if resource.store.fences or resource.store.operations or resource.lost_effects:
                 self.known_before[resource.name] = resource.backup()
                 self._notify("resource_restored", resource)
 

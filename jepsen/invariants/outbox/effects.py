@@ -159,8 +159,8 @@ class OutcomeRecorded(Property):
 
     def resource_restored(self, resource: OutsideResource) -> None:
         if not resource.calls:  # Count the effects that predate this run.
-            for done in resource.store.operations:
-                self._effects.setdefault((resource.name, done.operation_id), 1)
+            for name in resource.lost_effects.union(done.operation_id for done in resource.store.operations):
+                self._effects.setdefault((resource.name, name), 1)
 
     def finished(self) -> None:
         resources = self.ledger.world.resources

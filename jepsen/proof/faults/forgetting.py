@@ -44,7 +44,7 @@ def heal(stage: Stage, database: Database) -> SimNode | None:
     if not within(world, lambda: (node := world.leader()) and node.active):
         return None
     if world.elect().levels.level < STAMPS_LEVEL:
-        stage.other_client().call("cluster.upgrade", once=True)
+        stage.other_client().call("cluster.upgrade", at=world.elect().name, once=True)
         world.run_for(2 * SECOND)
     leader = world.leader()
     return leader if leader and leader.levels.level >= STAMPS_LEVEL else None

@@ -186,6 +186,8 @@ class OlderDatabase:
     def repair(self, *, cancel: bool, interrupted: bool) -> None:
         stage, listed = self._stage, self._listed()
         cancel = cancel and self._world.elect().machine.level >= RECEIPTS_LEVEL
+        commands = self._ledger.reference.at_end().machine.commands
+        positions = {each.operation_id: each.lane_position for each in commands.values()}
         if interrupted:
             self._world.later(self._random.randrange(300 * MILLISECOND), self._kill_leader)
         for name in sorted({each["name"] for each in listed if each["lost"] == Lost.EFFECT}):
@@ -194,6 +196,12 @@ class OlderDatabase:
         require(not orphans, f"these commands were redone although their rows are lost: {sorted(orphans)}")
         require((job := ask(stage, "cluster.accept", name=SOURCE, cancel=cancel)).done, f"the remedy is refused: {job}")
         commands = self._ledger.reference.at_end().machine.commands
+        redone = [
+            commands[name] for name in sorted(self._ledger.redone - self._ledger.redriven, key=positions.__getitem__)
+        ]
+        for lane in {(each.resource, each.lane) for each in redone if each.lane}:
+            order = [each.lane_position for each in redone if (each.resource, each.lane) == lane]
+            require(order == sorted(order), f"lane {lane} is redone in another order")
         for command in filter(None, (commands.get(each["id"]) for each in listed if each["held"] and cancel)):
             # An operator may have redriven or resolved the command meanwhile.
             decided = command.operation_id in self._ledger.redriven or command.state in TERMINAL

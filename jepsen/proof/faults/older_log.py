@@ -36,8 +36,8 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
     world, ledger = stage.world, stage.properties.ledger
     if (leader := heal(stage, database)) is None:
         return
-    intact = [node for node in world.members() if not stage.is_lost(node.name)]
-    disks, copied_at = {node.name: node.host.disk.after_kill() for node in intact if older}, ledger.last_index
+    intact = [world.hosts[name] for name in stage.members() if not stage.is_lost(name)]
+    disks, copied_at = {host.name: host.disk.after_kill() for host in intact if older}, ledger.last_index
     insert(stage, "earlier", LANE)
     insert(stage, "forgotten", due_ns=due_s and leader.loop.cluster_time_ns() + due_s * SECOND)
     if not is_taken(world, database, "forgotten") or not leader.leads:
@@ -51,9 +51,8 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
     with _second_world(world, database, disks) as second:
         assert second.database is not None
         wrong = Stage(second)
-        wrong.properties.ledger.unknowable = ledger.successor(
-            copied_at, ledger.term_at(copied_at), forced=True
-        ).unknowable
+        own, lacking = wrong.properties.ledger, ledger.successor(copied_at, ledger.term_at(copied_at), forced=True)
+        own.unknowable, own.failed_before, own.redriven = lacking.unknowable, lacking.failed_before, lacking.redriven
         _require_report(wrong, second.database, must_halt)
         if must_halt:  # Otherwise the other log was free to take rows, and the right disks would lack those.
             database.connection.deserialize(second.database.connection.serialize())
@@ -86,6 +85,7 @@ def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -
     for name, resource in world.resources.items():
         vars(second.resources[name].store).update(vars(resource.backup()))
         second.resources[name].lost_effects = set(resource.lost_effects)
+        second.resources[name].events = list(resource.events)
     for name in world.names:
         if name not in second.hosts:
             second.add_node(name)

@@ -42,7 +42,7 @@ def _features(kinds: str, faults: int = 2, **settings: int | str) -> Focus:
 
 
 _WRONG_DISKS = _features("cluster.wrong-disks", 1, level=6)
-_OLDER_SOURCE = _features("source.restore", 1, level=6)
+_OLDER_SOURCE = _features("source.restore", 1, level=6, on_end=1)
 _KEPT = _features("clients.rows cluster.restore", 3, level=6, keep_rows=1, resources="naked")
 
 RARE = {
@@ -158,10 +158,30 @@ RARE = {
     "the first leader does not wait for its sources": _features(
         "cluster.wrong-disks operator.backlog", 20, level=5, resources="keyed"
     ),
+    "clients write before the first comparison": _WRONG_DISKS,
+    "an older log is accepted beside a fence": _WRONG_DISKS,
+    "an older log sends commands of used lanes": _WRONG_DISKS,
     "an older log is not noticed": _WRONG_DISKS,
     "a current log is taken for an older one": _features("clients.rows process.kill", 4, level=5),
     "a restored source is not noticed": _OLDER_SOURCE,
     "a row of a restored source is taken for a repeat": _OLDER_SOURCE,
+    "an accepted loss frees its id": _OLDER_SOURCE,
+    "a row that has come back counts as lost": _OLDER_SOURCE,
+    "a row that has come back needs an operator": _OLDER_SOURCE,
+    "a new row is taken for the lost one with its number": _OLDER_SOURCE,
+    "the first lost rows are overlooked": _OLDER_SOURCE,
+    "lost cancellations are not listed": _OLDER_SOURCE,
+    "the follow-ups of a lost row are not listed": _OLDER_SOURCE,
+    "the command of a lost row starts": _OLDER_SOURCE,
+    "an accepted command stays held": _OLDER_SOURCE,
+    "an acceptance does not cancel": _OLDER_SOURCE,
+    "an abandoned command gets a follow-up": _OLDER_SOURCE,
+    "a lost connection starts no check of the ledgers": _OLDER_SOURCE,
+    "the effect of a lost row is redone": _OLDER_SOURCE,
+    "a lane is redone out of order": _OLDER_SOURCE,
+    "a redone success is reported again": _OLDER_SOURCE,
+    "an effect that is lost without an error is overlooked": _features("resource.restored", level=6, think_ms=300),
+    "endings are not kept": _KEPT._replace(settings={**_KEPT.settings, "resources": "ledger", "failing": 0.3}),
     "a restore does not report the rows that it lost": _KEPT._replace(settings={**_KEPT.settings, "keep_rows": 0}),
     "kept rows are not entered": _KEPT,
     "kept rows count as never sent": _KEPT,

@@ -64,6 +64,21 @@ def test_stall_that_health_hides_breaks_the_property_about_health(name: str) -> 
     assert hunt(Task(10_001, SHORT, name)).about == "honest health"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "about"),
+    [
+        ("a stamp is handed out before it is committed", "stamp order"),
+        ("a stamp is confirmed before it is stored", "stamp order"),
+        ("a row that has come back counts as lost", "true losses"),
+        ("the command of a lost row starts", "lost rows wait"),
+        ("endings are not kept", "endings survive"),
+    ],
+)
+def test_fault_in_the_comparison_breaks_its_own_property(name: str, about: str) -> None:
+    assert hunt(Task(1, SHORT, name)).about == about
+
+
 def test_planting_needs_function_and_existing_line() -> None:
     with pytest.raises(NotPlanted, match="0 times"), planted(quorum.majority_value, "no such line", ""):
         pass
