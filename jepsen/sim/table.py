@@ -56,6 +56,8 @@ class Database:
         """The serials of the stamps that a restore of this database has undone."""
         self.batch_rows = chance.choice((3, SqliteTable.batch_rows))
         """Often tiny, so that a short run has rows beyond the relay's first batch."""
+        self.delay_s = 0.0
+        """Added to the latency of each transaction."""
         self.failing = 0.0
         """The share of transactions that fail. Half of those commit all the same."""
         self.waited_for = chance.random() < 0.75
@@ -156,7 +158,7 @@ class SimTable(SqliteTable):
 
     async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
         database = self._database
-        await asyncio.sleep(LATENCY_MAX_S * database.chance.random())
+        await asyncio.sleep(database.delay_s + LATENCY_MAX_S * database.chance.random())
         drawn = database.chance.random()
         connected_to, self._server = self._server, database.server
         if drawn < database.failing / 2 or connected_to != database.server:

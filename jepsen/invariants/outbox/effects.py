@@ -85,7 +85,7 @@ class EffectCommitted(Property):
             self._check(call, attempt)
 
     def _check(self, call: ResourceCall, attempt: AttemptRecord) -> None:
-        index = self._submitted_at(attempt.index, attempt.operation_id)
+        index = self._submitted_at(attempt.index)
         what = f"{attempt.operation_id!r} took effect in {text(call)} as the command at index {index}"
         if index <= max(self.ledger.base, self.ledger.reference.start_index) or is_follow_up_id(attempt.operation_id):
             self._check_older(what, call, attempt)
@@ -102,15 +102,13 @@ class EffectCommitted(Property):
         if sent != known:
             raise self.broken(f"{what}, with {sent}; committed there is {known}")
 
-    def _submitted_at(self, place: int, operation_id: str) -> int:
+    def _submitted_at(self, place: int) -> int:
         """The log index at which the command with lane position ``place`` was submitted. The two numbers differ if the
         command was redriven or redone.
         """
         entry = self.ledger.entry(place)
         made = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
-        if isinstance(made, Redo) and operation_id == made.operation_id:
-            return self.ledger.first_index.get(operation_id, 0)
-        return self.ledger.first_index.get(made.operation_id, 0) if isinstance(made, Redrive) else place
+        return self.ledger.first_index.get(made.operation_id, 0) if isinstance(made, Redrive | Redo) else place
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
         """Check the effect of a command whose submission the checker has not seen: a follow-up, or a command from

@@ -13,7 +13,7 @@ from ....outbox.state.codec import ABANDON, ENQUEUE, Abandon, decode
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import OnEndInLane
-from ....outbox.state.record import CommandRecord
+from ....outbox.state.record import AT_REST, CommandRecord
 from ....outbox.state.state import FollowUp
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.invariants import Summary
@@ -78,9 +78,6 @@ class OneFollowUp(Property):
         tables = (*machine.pending.values(), *machine.dead.values())
         states = {operation: operation.state for table in tables for operation in table.values()}
         waiting = list(machine.follow_ups.values())
-        redoing = {
-            name for name, loss in machine.losses.by_id[Lost.EFFECT].items() if loss.status is LossStatus.REDOING
-        }
         replay.applier.apply([entry])
         if is_outbox(entry, ABANDON) and isinstance(abandon := decode(entry.data), Abandon):
             waiting = [each for each in waiting if each.id not in abandon.ids]
@@ -94,8 +91,8 @@ class OneFollowUp(Property):
             on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
             if on_end is None or operation.state is state or operation.state not in on_end.states:
                 continue
-            if operation.operation_id in redoing and operation.state is CommandState.SUCCEEDED:
-                continue  # This success was reported the first time.
+            if [row.state for row in operation.history if row.state in AT_REST][-2:] == 2 * [CommandState.SUCCEEDED]:
+                continue  # The success of a redone command was reported the first time.
             if operation.cancel_ns and machine.losses.status(Lost.ROW, operation.operation_id) is LossStatus.ABANDONED:
                 continue
             own = [each for each in created if each.command_id == operation.operation_id]

@@ -277,10 +277,10 @@ class OutboxRules(Property):
             self._expect(entry, operation, was, was.requeued(entry) if allowed else was)
 
     def _repaired(self, entry: Entry, made: Redo | Abandon, touched: Touched, lost: set[int], replay: Replay) -> None:
-        """A redo requeues the commands whose effects are lost. An abandonment cancels those whose rows are lost."""
+        """A redo requeues a command whose effect is lost. An abandonment cancels those whose rows are lost."""
         for index, (known, was) in touched.items():
             operation, then = replay.machine.commands.get(known.operation_id) or known, was
-            if isinstance(made, Redo):
+            if isinstance(made, Redo):  # A command with a lost effect is failed only if an earlier redo has failed.
                 then = was.requeued(entry)._replace(result=b"") if was.state in ("succeeded", "failed") else was
             elif _is_current(entry, made.token, _active_token(replay, made.resource)):
                 then = _after_cancel(replay, entry, Cancel(known.operation_id, made.token, False, ""), operation, was)
@@ -442,16 +442,15 @@ def _after_resolve(made: Resolve, was: RuleState, *, over: bool) -> RuleState:
 
 def _touched(replay: Replay, made: object) -> Iterable[CommandRecord]:
     machine = replay.machine
-    if isinstance(made, Command | Cancel | Retry | Redrive | Resolve | Discard):
+    if isinstance(made, Command | Cancel | Retry | Redrive | Redo | Resolve | Discard):
         known = machine.commands.get(made.operation_id)
         return [] if known is None else [known]
     if isinstance(made, Dispatch | Outcome | Expiry | Uncertain):
         indexes = made.indexes if isinstance(made, Expiry | Uncertain) else [row.index for row in made.rows]
         named = [machine.by_index.get(index) for index in indexes]
         return [each for each in named if each is not None and each.resource == made.resource]
-    if isinstance(made, Losses | Redo | Abandon):
-        ids = [made.operation_id] if isinstance(made, Redo) else made.ids
-        return [each for each in map(machine.commands.get, ids) if each is not None]
+    if isinstance(made, Losses | Abandon):
+        return [each for each in map(machine.commands.get, made.ids) if each is not None]
     if isinstance(made, Activation):
         return list(machine.pending.get(made.resource, {}).values())
     return []

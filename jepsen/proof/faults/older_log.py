@@ -36,6 +36,11 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
     world, ledger = stage.world, stage.properties.ledger
     if (leader := heal(stage, database)) is None:
         return
+    if older and due_s:  # The copies get an unfinished command, which the right log then executes.
+        stage.resource(0).hang()
+        stage.submit_at(leader.name, stage.resource(0).name, "")
+        world.run_for(SECOND)
+        stage.resource(0).go_on()
     intact = [world.hosts[name] for name in stage.members() if not stage.is_lost(name)]
     disks, copied_at = {host.name: host.disk.after_kill() for host in intact if older}, ledger.last_index
     insert(stage, "earlier", LANE)
@@ -101,11 +106,13 @@ def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -
 def _require_report(stage: Stage, database: Database, must_halt: bool) -> None:
     world, rows = stage.world, database.operation_ids()
     reports = partial(reports_disagreement, world)
+    database.delay_s = 0.3  # A leader that did not wait for the comparison would now have time to act.
     writes = [
         stage.other_client().submit("direct", lane=LANE, wait=Wait.COMMITTED),
         stage.other_client().propose("proposal", b'["write","wrong disks",1]'),
     ]
     require(within(world, reports), "health does not report the wrong disks")
+    database.delay_s = 0
     world.run_for(WATCH_NS)
     restart(world)
     require(within(world, reports), "after a restart, health does not report the wrong disks")

@@ -155,9 +155,7 @@ RARE = {
     "a stamp is handed out before it is committed": _features("clients.rows", level=6, **_SLOW_LINKS),
     "a stamp is confirmed before it is stored": _features("clients.rows", level=6),
     "a log that lacks unfinished commands goes on": _WRONG_DISKS,
-    "the first leader does not wait for its sources": _features(
-        "cluster.wrong-disks operator.backlog", 20, level=5, resources="keyed"
-    ),
+    "the first leader does not wait for its sources": _features("cluster.wrong-disks", 1, level=6, resources="keyed"),
     "clients write before the first comparison": _WRONG_DISKS,
     "an older log is accepted beside a fence": _WRONG_DISKS,
     "an older log sends commands of used lanes": _WRONG_DISKS,
