@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from http.client import HTTPConnection, HTTPException
-from typing import Any
+from typing import Any, NamedTuple
 
 from .rules import Order
 
@@ -19,15 +19,27 @@ CATCH_UP_S = 0.5
 """The customers make up for a delay of this length, so that a slow request does not lower their rate."""
 
 
+class Load(NamedTuple):
+    pause_s: float
+    """The time between two orders."""
+    period_s: float
+    """The period of the recurring job."""
+    customers: int
+    at_once: int = 1
+    """How many requests may be in progress."""
+    charge_only: float = 0
+    """The share of orders that have no mail and no booking."""
+
+
 class Customers:
-    def __init__(self, ports: list[int], seed: int, count: int, at_once: int = 1) -> None:
-        self.names = [f"customer{number}" for number in range(count)]
+    def __init__(self, ports: list[int], seed: int, load: Load) -> None:
+        self.names = [f"customer{number}" for number in range(load.customers)]
         self.orders: dict[int, Order] = {}
         self.limit = math.inf
         """Customers stop ordering by themselves at this number of orders."""
-        self.turn: AbstractContextManager[object] = threading.RLock() if at_once == 1 else nullcontext()
+        self.turn: AbstractContextManager[object] = threading.RLock() if load.at_once == 1 else nullcontext()
         """If the customers come one at a time, each holds this during a request. Others hold it to make them wait."""
-        self._at_once = at_once
+        self._load = load
         self._tickets = threading.Lock()
         self._ports = list(ports)
         self._random = random.Random(f"customers {seed}")
@@ -46,15 +58,25 @@ class Customers:
                     break
         return False
 
-    def place(self, customer: str = "", *, in_s: float = 0, declined: bool = False, abandoned: bool = False) -> Order:
+    def place(
+        self,
+        customer: str = "",
+        *,
+        in_s: float = 0,
+        declined: bool = False,
+        abandoned: bool = False,
+        charge_only: bool = False,
+    ) -> Order:
         """Place an order, by default for the first customer. The shop rolls an abandoned one back."""
         with self.turn:
             with self._tickets:
                 ticket, now = len(self.orders) + 1, time.time()
-                order = Order(ticket, customer or self.names[0], now, declined, now + in_s if in_s else None)
+                order = Order(
+                    ticket, customer or self.names[0], now, declined, now + in_s if in_s else None, charge_only
+                )
                 self.orders[ticket] = order
-            confirmed = self.post("place", order=_form(order), abandoned=abandoned) and not abandoned
-            order.answered_at, order.confirmed = time.time(), confirmed
+            confirmed = self.post("place", order=_form(order), abandoned=abandoned, charge_only=charge_only)
+            order.answered_at, order.confirmed = time.time(), confirmed and not abandoned
             return order
 
     def submit(self, order: Order, *commands: str) -> bool:
@@ -67,10 +89,10 @@ class Customers:
                 order.cancelled_at = time.time()
 
     @contextmanager
-    def shopping(self, pause_s: float) -> Iterator[None]:
-        closed = threading.Event()
-        with ThreadPoolExecutor(self._at_once) as threads:
-            queues = [threads.submit(self._shop, pause_s * self._at_once, closed) for _ in range(self._at_once)]
+    def shopping(self) -> Iterator[None]:
+        closed, at_once = threading.Event(), self._load.at_once
+        with ThreadPoolExecutor(at_once) as threads:
+            queues = [threads.submit(self._shop, self._load.pause_s * at_once, closed) for _ in range(at_once)]
             try:
                 yield
             finally:
@@ -93,7 +115,13 @@ class Customers:
     def _order_something(self, cancel_at: dict[int, float]) -> None:
         draw = self._random.random
         in_s = 2 + 4 * draw() if draw() < 0.3 else 0
-        order = self.place(self._random.choice(self.names), in_s=in_s, declined=draw() < 0.05, abandoned=draw() < 0.03)
+        order = self.place(
+            self._random.choice(self.names),
+            in_s=in_s,
+            declined=draw() < 0.05,
+            abandoned=draw() < 0.03,
+            charge_only=draw() < self._load.charge_only,
+        )
         if order.confirmed and draw() < (0.6 if in_s else 0.05):
             # The cancellation comes at once, in good time, or in a race with the charge.
             cancel_at[order.ticket] = order.placed_at + in_s * self._random.choice([0, 0.5, 0.8, 1])

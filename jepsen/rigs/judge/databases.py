@@ -34,7 +34,7 @@ class Database(ABC):
         """The orders are read last, so that they include the order of every entry and outbox row."""
         entries = self.execute("SELECT effect, ticket, at FROM entries ORDER BY id")
         outbox = self.execute("SELECT effect, operation_id FROM fencepost_outbox")
-        rows = self.execute("SELECT ticket, id, charge, mail, withdrawn FROM orders")
+        rows = self.execute("SELECT ticket, id, charge, mail, withdrawn, charge_only FROM orders")
         return Tables(
             {ticket: Row(*row) for ticket, *row in rows},
             [(Work(effect, ticket), at) for effect, ticket, at in entries],

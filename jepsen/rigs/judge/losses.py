@@ -28,7 +28,9 @@ class Loss:
         self.orders = before.rows.keys() - survived.rows.keys()
         self._surviving_writes = _writes(survived)
         self.effects = {work for work, _ in _writes(before).items() - self._surviving_writes.items()}
-        self.rows = {Work(effect, ticket) for ticket in self.orders for effect in ("charge", "mail", "book")}
+        self.rows = {Work("charge", ticket) for ticket in self.orders}
+        full_orders = {ticket for ticket in self.orders if not before.rows[ticket].charge_only}
+        self.rows |= {Work(effect, ticket) for ticket in full_orders for effect in ("mail", "book")}
         self.rows |= {Work("renew", work.ticket + 1) for work in self.effects if work.effect == "renew"}
         self.cancellations = _withdrawn(before) - _withdrawn(survived)
 

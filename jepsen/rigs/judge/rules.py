@@ -57,6 +57,8 @@ class Order:
     placed_at: float
     declined: bool = False
     due: float | None = None
+    charge_only: bool = False
+    """Whether the order has no mail and no booking."""
     confirmed: bool = False
     """Whether the shop answered. Otherwise the order may commit at any time, or never."""
     answered_at: float = 0
@@ -83,6 +85,7 @@ class Row(NamedTuple):
     charge: str | None
     mail: str | None
     withdrawn: bool = False
+    charge_only: bool = False
 
 
 @dataclass
@@ -129,6 +132,8 @@ class Evidence:
             order = self.orders[ticket]
             if row.charge not in FINAL:
                 found[Work("charge", ticket)] = min(order.due or order.placed_at, order.cancelled_at)
+            if order.charge_only:
+                continue
             if row.mail not in FINAL:
                 found[Work("mail", ticket)] = order.placed_at
             if Work("book", ticket) not in applied:

@@ -77,7 +77,7 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
         site = Site(plan, product, folder, stack)
         if plan.orders or plan.failovers:
             site.customers.limit = 0
-        with site.customers.shopping(site.load.pause_s):
+        with site.customers.shopping():
             incidents.burst(site)
             withdrawn = site.customers.place(in_s=4)
             site.processes.supervise(2)

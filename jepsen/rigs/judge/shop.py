@@ -38,6 +38,7 @@ orders = Table(
     Column("charge", Text),
     Column("mail", Text),
     Column("withdrawn", Boolean, default=False),
+    Column("charge_only", Boolean),
     sqlite_autoincrement=True,
 )
 entries = Table(
@@ -168,9 +169,9 @@ def schedule(session: Session, period: int) -> None:
     renew.enqueue(session, period, id=f"renew-{period}", not_before=due)
 
 
-def place(session: Session, order: dict[str, Any], abandoned: bool) -> None:
-    session.execute(orders.insert(), {"ticket": order["ticket"]})
-    submit(session, order, ["charge", "mail", "book"])
+def place(session: Session, order: dict[str, Any], abandoned: bool, charge_only: bool) -> None:
+    session.execute(orders.insert(), {"ticket": order["ticket"], "charge_only": charge_only})
+    submit(session, order, ["charge"] if charge_only else ["charge", "mail", "book"])
     if abandoned:
         session.rollback()
 

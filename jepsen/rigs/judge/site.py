@@ -8,9 +8,9 @@ import time
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from .customers import Customers
+from .customers import Customers, Load
 from .databases import Postgres, Sqlite
 from .forms import Cluster, Single
 from .judge import Judge
@@ -24,21 +24,12 @@ RECOVERY_S = 90.0
 """How long an alarm may outlast its cause while no work ends. Health counts the errors of the last minute."""
 
 
-class Load(NamedTuple):
-    pause_s: float
-    """The time between two orders."""
-    period_s: float
-    """The period of the recurring job."""
-    customers: int
-    at_once: int = 1
-    """How many requests may be in progress."""
-
-
 LOADS = {
     "quiet": Load(10, 10, 2),
     "steady": Load(1, 3, 4),
     "busy": Load(0.3, 2, 4),
-    "brisk": Load(0.019, 2, 64, at_once=8),  # Fifty orders a second remain after those that are rolled back.
+    # Fifty orders a second remain after those that are rolled back. Two cores cannot execute that many full orders.
+    "brisk": Load(0.019, 2, 64, at_once=8, charge_only=0.9),
     "rush": Load(0.01, 2, 64),
 }
 DATABASES: dict[str, type[Sqlite | Postgres]] = {"sqlite": Sqlite, "postgres": Postgres}
@@ -83,7 +74,7 @@ class Site:
         self.processes.environment["DATABASE_URL"] = self.database.url
         in_lane = "on_end_in_lane" not in product.lacks
         self.form = FORMS[plan.form](self.processes, stack, self._shop_settings(in_lane))
-        self.customers = Customers(self.form.web_ports, plan.seed, self.load.customers, self.load.at_once)
+        self.customers = Customers(self.form.web_ports, plan.seed, self.load)
         evidence = Evidence(self.customers.orders, {}, [], self.load.period_s, in_lane)
         self.judge = Judge(evidence, self.form, self.database, self.providers, self.note)
         self.operator = Operator(self.form, self.database, self.providers, self.judge, self.note)
