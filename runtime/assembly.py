@@ -400,7 +400,7 @@ class WiredNode:
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
-        self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels)
+        self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),

@@ -33,6 +33,7 @@ from .proposing import propose
 
 PAGE = 256
 SAMPLE_NS = SECOND
+IDLE_SAMPLE_NS = 60 * SECOND
 SOURCE_POLL_NS = 2_000_000
 
 _T = TypeVar("_T")
@@ -59,7 +60,7 @@ class LedgerCheck:
         """Whether a check has yet to come to its end."""
         self._holding = False
         self._answered_ns = 0
-        """When the ledger last answered a check, as long as the sources have not been read since."""
+        """When the ledger answered the latest check. Reset to 0 once all sources have been read after that time."""
         self._error: BaseException | None = None
         self._next_ns = 0
         self._sample: list[CommandRecord] = []
@@ -83,7 +84,7 @@ class LedgerCheck:
         self._samples_due = 2  # The next sample may be taken before this success is applied.
 
     def may_start(self) -> bool:
-        """Asked when a command is ready. Until then, a ledger that cannot be reached is no outage."""
+        """Asked when a command is ready. A failed check is reported as an outage only if it holds up a command."""
         if not (self._holding or self._answered_ns) or not self._is_possible:
             return True
         if error := self._error:
@@ -93,7 +94,7 @@ class LedgerCheck:
 
     def pump(self, now_ns: int) -> int:
         """Call while the resource is active. Returns the cluster time at which to call again, or 0."""
-        wanted = self._required or self._samples_due
+        wanted = self._required or self._samples_due or (self._sample and now_ns >= self._next_ns + IDLE_SAMPLE_NS)
         if wanted and now_ns >= self._next_ns and self._steps is None and self._is_possible:
             self._next_ns = now_ns + SAMPLE_NS
             self._steps = self._check() if self._required else self._take_sample()
@@ -120,7 +121,7 @@ class LedgerCheck:
         self._steps = None
 
     def _take_sample(self) -> _Steps[None]:
-        self._samples_due -= 1
+        self._samples_due = max(self._samples_due - 1, 0)
         newest: list[CommandRecord] = []
         for newest in self._successes():
             if newest:
@@ -165,7 +166,8 @@ class LedgerCheck:
     def _successes(self) -> Iterator[list[CommandRecord]]:
         """The successes that have left a record, newest first, in at least one page, which may be empty."""
         machine, name = self._context.machine, self._resource.name
-        since, known = machine.strengthened.get(name, 0), machine.losses.by_id[Lost.EFFECT]
+        ledger_from, known = self._context.gate.ledger_from(name), machine.losses.by_id[Lost.EFFECT]
+        since = machine.last_applied if ledger_from is None else max(ledger_from, machine.strengthened.get(name, 0))
         for commands in latest_finished(machine, CommandState.SUCCEEDED, resource=name):
             fenced = [each for each in commands if each.rows[-1].index > since]
             yield [each for each in fenced if each.operation_id not in known and not is_resolved_by_operator(each)]
@@ -178,19 +180,17 @@ class LedgerCheck:
         """The missing successes that cannot have been pruned. ``unproven`` carries the others to the next page.
 
         An earlier incarnation may have pruned records after the backup. Pruning begins with the oldest record, so an
-        older record that is still there rules that out. This holds only for the first incarnation: a success of a later
-        one may have been answered from an inherited record, which is never pruned.
+        older record of that incarnation rules this out if it is still there.
         """
-        lost = []
+        lost = list[CommandRecord]()
         for command, found in zip(page, answers, strict=True):
             incarnation = _incarnation(command)
-            if found is Found.NOT_APPLIED and incarnation == self._authority.token.incarnation:
-                lost.append(command)
-            elif found is Found.NOT_APPLIED and incarnation == 1:
-                unproven.append(command)
-            elif found is Found.APPLIED and incarnation == 1 and unproven:
-                lost += [each for each in unproven if each.lane_position > command.lane_position]
-                unproven[:] = [each for each in unproven if each.lane_position < command.lane_position]
+            if found is Found.NOT_APPLIED:
+                (lost if incarnation == self._authority.token.incarnation else unproven).append(command)
+            elif found is Found.APPLIED and unproven:
+                same = [each for each in unproven if _incarnation(each) == incarnation]
+                lost += [each for each in same if each.lane_position > command.lane_position]
+                unproven[:] = [each for each in same if each.lane_position < command.lane_position]
         return lost
 
     def _look_up(self, commands: list[CommandRecord], *, probe: bool = False) -> _Steps[list[Found]]:

@@ -11,7 +11,7 @@ from typing import Any
 from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FenceError, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
-from ..capabilities import Capabilities
+from ..capabilities import Capabilities, capabilities
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
 from ..state.codec import Activation
@@ -355,7 +355,7 @@ class ResourceSession:
                 self._trouble(error)
             return
         self.last_error, self._overtaken = "", None
-        self._context.gate.claim_accepted(self.name)
+        self._context.gate.claim_accepted(self.name, capabilities(self.resource)._has_ledger)
         self.ledger_check.require()
         self.enter(ActivationState.RECONCILING)
         _LOG.info("fence_claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")

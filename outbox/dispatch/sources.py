@@ -37,14 +37,18 @@ class SourceGate:
         return ""
 
     def were_read_since(self, time_ns: int) -> bool:
-        """Whether each source has answered or failed since this cluster time, or is silent. Asks the others to."""
+        """Whether each source has been read, has failed or has timed out since this time. If not, request the reads."""
         return True
 
     def prunable(self, below: int) -> int:
         """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""
         return below
 
-    def claim_accepted(self, name: str) -> None:
+    def ledger_from(self, name: str) -> int | None:
+        """The log index after which the resource's successes have records in its ledger; None if none has."""
+        return 0
+
+    def claim_accepted(self, name: str, has_ledger: bool) -> None:
         """A resource has accepted this leader's claim."""
 
     def claim_refused(

@@ -81,18 +81,20 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
 def _ends_unreported(state: OutboxState, command: CommandRecord) -> bool:
     """Whether the command has come to rest and gets no follow-up. This also settles the loss after a redo.
 
-    The success of a redone command was reported the first time. The follow-up of an abandoned command would carry a
-    request from a lost transaction, whose numbers may since have been given to somebody else.
+    The success of a redone command was reported the first time, unless another ending was reported since. The follow-up
+    of an abandoned command would carry a request from a lost transaction, whose numbers may since have been given to
+    somebody else.
     """
     if command.state not in AT_REST:
         return False
     loss = state.losses.by_id[Lost.EFFECT].get(name := command.operation_id)
     if loss and command.state is CommandState.FAILED:  # Nothing else would tell the operator of a failed command.
         put_loss(state, replace(loss, status=LossStatus.OPEN))
-    elif loss:
+    elif loss and command.state is CommandState.SUCCEEDED:
         drop_loss(state, loss)
-        endings = [row.state for row in command.rows if row.state in AT_REST]
-        if set(endings[-2:]) == {CommandState.SUCCEEDED}:
+        on_end = state.on_end.get((command.resource, command.effect))
+        reported = [row.state for row in command.rows if on_end and row.state in on_end.states]
+        if set(reported[-2:]) == {CommandState.SUCCEEDED}:
             return True
     return bool(command.cancel_ns) and state.losses.status(Lost.ROW, name) is LossStatus.ABANDONED
 

@@ -30,7 +30,7 @@ class LossStatus(StrEnum):
     ABANDONED = "abandoned"
     """The lost row was accepted, and its command was cancelled if it could still run."""
     REDOING = "redoing"
-    """The command is being executed again. If it fails, the loss is open again. Any other ending removes it."""
+    """The command is being executed again. If it fails, the loss is open again. Its success removes the loss."""
     FOUND = "found"
     """The right database has returned. An entry with this status removes the loss."""
 
@@ -45,21 +45,20 @@ class CommandLoss(Struct, frozen=True, array_like=True, gc=False):
     name: str
     """The source or the resource."""
     status: LossStatus
-    since_ns: int
-    """The command has not finished before this time."""
     issued: int
-    """The serial of the source's latest stamp when the loss was found. Later stamps went to the older database."""
+    """The serial of the source's latest stamp when the loss was found."""
 
 
 class LossTable:
-    """A loss stays for as long as its command is remembered, and the command stays for as long as the loss is open."""
+    """A loss stays for as long as its command is remembered."""
 
     def __init__(self) -> None:
         self.by_number: dict[int, CommandLoss] = {}
         self.by_id: dict[Lost, dict[str, CommandLoss]] = {each: {} for each in Lost}
         self.open: Counter[tuple[Lost, str, bool]] = Counter()
         """The number of open losses, by kind, by name, and by whether their commands are follow-ups."""
-        self._oldest_open_ns: int | None = None
+        self.changed_ns = 0
+        """The cluster time of the last entry that recorded or settled a loss."""
 
     def status(self, lost: Lost, operation_id: str) -> LossStatus | None:
         loss = self.by_id[lost].get(operation_id)
@@ -68,14 +67,6 @@ class LossTable:
     @property
     def next_number(self) -> int:
         return next(reversed(self.by_number), 0) + 1
-
-    @property
-    def oldest_open_ns(self) -> int:
-        """The earliest ``since_ns`` of the open losses, of which there must be one."""
-        if self._oldest_open_ns is None:
-            still_open = (each for each in self.by_number.values() if each.status is LossStatus.OPEN)
-            self._oldest_open_ns = min(each.since_ns for each in still_open)
-        return self._oldest_open_ns
 
     def pages(self, size: int, after: int = 0) -> Iterator[tuple[list[CommandLoss], int]]:
         """Yield the losses of the next ``size`` numbers, and the last of those numbers, until the table ends."""
@@ -99,5 +90,3 @@ class LossTable:
     def _count(self, loss: CommandLoss, sign: int) -> None:
         if loss.status is LossStatus.OPEN:
             self.open += Counter({(loss.lost, loss.name, is_follow_up_id(loss.operation_id)): sign})
-            if self._oldest_open_ns is not None and loss.since_ns <= self._oldest_open_ns:
-                self._oldest_open_ns = loss.since_ns if sign > 0 else None

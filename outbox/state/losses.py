@@ -24,17 +24,17 @@ NAMED_AT_ONCE = 64
 
 
 def apply_losses(state: OutboxState, entry: Entry, change: Losses) -> None:
-    known = state.losses.by_id[change.lost]
+    known, state.losses.changed_ns = state.losses.by_id[change.lost], entry.time_ns
     for command in _concerned(state, change):
         loss = known.get(name := command.operation_id)
         if loss is None:
             possible = change.lost is not Lost.EFFECT or command.state is CommandState.SUCCEEDED
             if change.status is LossStatus.OPEN and possible:
-                number, since_ns = state.losses.next_number, command.finished_ns or entry.time_ns
-                put_loss(
-                    state, CommandLoss(number, change.lost, name, change.name, change.status, since_ns, change.issued)
-                )
-        elif change.status is LossStatus.FOUND and loss.status is not LossStatus.REDOING:
+                number = state.losses.next_number
+                put_loss(state, CommandLoss(number, change.lost, name, change.name, change.status, change.issued))
+        elif loss.status is LossStatus.REDOING or (loss.status is LossStatus.ABANDONED and command.cancel_ns):
+            continue  # The right database undoes neither a redo nor a cancellation, so these stay on record.
+        elif change.status is LossStatus.FOUND:
             drop_loss(state, loss)
         elif loss.status is LossStatus.OPEN:
             put_loss(state, replace(loss, status=change.status))
@@ -50,7 +50,7 @@ def _concerned(state: OutboxState, change: Losses) -> Iterator[CommandRecord]:
 
 
 def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[CommandRecord]:
-    changed = []
+    changed, state.losses.changed_ns = [], entry.time_ns
     for name in abandon.ids if is_current(state, entry, abandon.resource, abandon.token) else ():
         loss = state.losses.by_id[Lost.ROW].get(name)
         if loss is None or loss.status is not LossStatus.OPEN:
@@ -70,6 +70,7 @@ def apply_redo(state: OutboxState, entry: Entry, redo: Redo) -> list[CommandReco
     if loss is None or (command := state.commands[redo.operation_id]).state not in TRANSITIONS[Trigger.REDO]:
         return []
     put_loss(state, replace(loss, status=LossStatus.REDOING))
+    state.losses.changed_ns = entry.time_ns
     revive(state, command)
     begin_change(state, command)
     state.hash_sum -= kept_row_hash(command, command.rows[-1])  # The hash of a success covers its result.

@@ -1,5 +1,4 @@
-"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept, and forgetting
-stops at the first command that has an open loss.
+"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept.
 
 Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
 
@@ -23,6 +22,11 @@ from .state_digest import command_hash_sum, hidden_hash, record_hash, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
 """The count limit never removes commands that finished less than this long ago, since clients may still retry."""
+
+AFTER_REPAIR_NS = 600 * 1_000_000_000
+"""Nothing is forgotten while a loss is open, or for this long afterwards. A repair needs the commands, and the rows
+that have waited for the repair must still be recognised as repeats.
+"""
 
 FORGOTTEN_AT_ONCE = 64
 """The most commands that applying one entry forgets, so that no entry takes much longer than others.
@@ -66,12 +70,13 @@ def _purge_due_ns(state: OutboxState) -> int:
 def _forgetting_due_ns(state: OutboxState) -> int:
     """Cluster time at which the next command is to be forgotten; 0 if none is."""
     count = state.archive.count + len(state.ended)
-    if not count or (state.losses.open and state.losses.oldest_open_ns <= _oldest_ns(state)):
+    if not count or state.losses.open:
         return 0
     window_ns, ended_max = state.retention.age_limit_ns, state.retention.ended_max
     if ended_max and count > ended_max:
         window_ns = min(window_ns or COUNT_AGE_NS, COUNT_AGE_NS)
-    return _oldest_ns(state) + window_ns if window_ns else 0
+    repaired_ns = state.losses.changed_ns and state.losses.changed_ns + AFTER_REPAIR_NS
+    return max(_oldest_ns(state) + window_ns, repaired_ns) if window_ns else 0
 
 
 def _oldest_ns(state: OutboxState) -> int:

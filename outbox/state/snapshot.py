@@ -78,6 +78,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     strengthened: list[tuple[str, int]] = []
     newer_endings: list[tuple[str, str]] = []
     on_end_in_lane: list[tuple[str, str, OnEndInLane]] = []
+    losses_changed_ns: int = 0
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -139,6 +140,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             hidden=[(*key, resource) for key, resource in sorted(archive.hidden.items())],
             strengthened=sorted(state.strengthened.items()),
             newer_endings=list(state.newer_endings.items()),
+            losses_changed_ns=state.losses.changed_ns,
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
@@ -263,6 +265,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
         raise _corrupt(f"the chunk of additions cannot be decoded: {error}") from error
     state.fenced_terms, state.strengthened = dict(additions.fenced_terms), dict(additions.strengthened)
     state.newer_endings = dict(additions.newer_endings)
+    state.losses.changed_ns = additions.losses_changed_ns
     state.purge = additions.purge or Purge()
     state.on_end = by_effect(*additions.on_end, *additions.on_end_in_lane)
     state.incarnations = additions.incarnations

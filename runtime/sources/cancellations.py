@@ -69,8 +69,13 @@ class Cancellations:
         self.awaited_since: int | None = None
         """The monotonic time since which the next read has been awaited, for a due command or after a failure."""
 
-    async def deliver(self, notes: Mapping[str, str], read_ns: int) -> None:
-        """Cancel these commands. ``read_ns`` is the cluster time before the read that found the cancellations."""
+    async def deliver(self, notes: Mapping[str, str], read_ns: int, is_complete: bool = False) -> None:
+        """Cancel these commands. ``read_ns`` is the cluster time before the read that found the cancellations.
+
+        ``is_complete`` says that the table has no others. It may have lost some that were delivered earlier.
+        """
+        for name in self.notes.keys() - notes.keys() if is_complete else ():
+            del self.notes[name]
         self.notes.update(notes)
         self.unswept.update(dict.fromkeys(notes))
         await self._cancel(list(notes))

@@ -332,9 +332,11 @@ class PostgresTable:
         found = await self._connection.fetch(query, _json(lanes), list(besides))
         return {row[0]: row[1] for row in await self._connection.decode(found)}
 
-    async def created(self, row_ids: Collection[int]) -> dict[int, float]:
-        query = f"SELECT id::bigint, {_CREATED} FROM fencepost_outbox WHERE id = ANY($1::bigint[])"
-        return {row[0]: row[1] for row in await self._connection.fetch(query, list(row_ids))}
+    async def created(self, row_ids: Collection[int]) -> dict[tuple[int, str], float]:
+        text = (await self._connection.text_format()).format("operation_id")
+        query = f"SELECT id::bigint, {text}, {_CREATED} FROM fencepost_outbox WHERE id = ANY($1::bigint[])"
+        found = await self._connection.decode(await self._connection.fetch(query, list(row_ids)))
+        return {(row_id, name): created_s for row_id, name, created_s in found}
 
     def rewind(self) -> None:
         self._snapshot = None

@@ -207,12 +207,14 @@ class Relay:
         """Deliver every cancellation that had committed when ``rows`` were read, before any of them is submitted."""
         found: list[Sequence[Any]] = [(row.id, row.operation_id, None) for row in rows if row.is_cancellation]
         # A read that has reached the end of the table has seen all new cancellations. Any other may have missed some.
-        if more or self._search_all:
-            again, self._search_all = self._search_all, False
+        again, self._search_all = self._search_all, False
+        if again:
+            self._delivered.clear()
+        if more or again:
             found += await self._table.cancellations(again=again)
         self._delivered.update(row_id for row_id, *_ in found)
-        if found or self._cancellations.awaited_since is not None:
-            await self._on_node(self._cancellations.deliver, notes_of(self._name, found), read_ns)
+        if found or (again and self._cancellations.notes) or self._cancellations.awaited_since is not None:
+            await self._on_node(self._cancellations.deliver, notes_of(self._name, found), read_ns, again)
         else:
             self._cancellations.read_ns = read_ns  # Nothing waits for it, so the node's loop need not be woken.
 

@@ -131,6 +131,8 @@ _RETRY_REFUSED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {RETRIED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
 _CANCELLATIONS = f"SELECT id, operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
 _ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
+_CREATED_BY_ID = f"""SELECT id, operation_id, {_CREATED} FROM fencepost_outbox
+    WHERE id IN (SELECT value FROM json_each(?))"""
 _READ_REFUSED = read_refused("{}")
 _FIRST_IDS = """SELECT resource || char(10) || lane, min(id) FROM fencepost_outbox
     WHERE lane IN (SELECT value FROM json_each(?)) AND id NOT IN (SELECT value FROM json_each(?)) GROUP BY 1"""
@@ -301,9 +303,10 @@ class SqliteTable:
         parameters = json.dumps(list(lanes)), json.dumps(list(besides))
         return await self._transact(lambda each: dict(each.execute(_FIRST_IDS, parameters)), write=False)
 
-    async def created(self, row_ids: Collection[int]) -> dict[int, float]:
-        query = f"SELECT id, {_CREATED} FROM fencepost_outbox WHERE id IN (SELECT value FROM json_each(?))"
-        return await self._transact(lambda each: dict(each.execute(query, (json.dumps(list(row_ids)),))), write=False)
+    async def created(self, row_ids: Collection[int]) -> dict[tuple[int, str], float]:
+        ids = json.dumps(list(row_ids))
+        found = await self._transact(lambda each: each.execute(_CREATED_BY_ID, (ids,)).fetchall(), write=False)
+        return {(row_id, name): created_s for row_id, name, created_s in found}
 
     def rewind(self) -> None:
         self._fingerprint = None

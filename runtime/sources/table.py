@@ -317,8 +317,8 @@ class Table(Protocol):
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         """Scan for the lowest id in these lanes that is not in ``besides``, by :func:`qualified` lane."""
 
-    async def created(self, row_ids: Collection[int]) -> dict[int, float]:
-        """``Row.created_s`` by row id. Missing rows are left out. Works without :meth:`claim`."""
+    async def created(self, row_ids: Collection[int]) -> dict[tuple[int, str], float]:
+        """``Row.created_s`` by row id and operation id. Missing rows are left out. Works without :meth:`claim`."""
 
     def rewind(self) -> None:
         """Make the next read start at the first row."""

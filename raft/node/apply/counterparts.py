@@ -112,6 +112,8 @@ class Counterpart(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Every command that was taken after a stamp with at least this serial has a receipt. 0 below feature level 6."""
     lead_ns: int = 0
     """The most by which a serial has been ahead of the cluster time at which it was issued. From feature level 6."""
+    ledger_from: int | None = 0
+    """The log index since which a resource has had a ledger; None while it is fenced without one. From level 6."""
 
 
 class SetCounterpart(Struct, frozen=True, tag="counterpart", omit_defaults=True):

@@ -40,6 +40,7 @@ class LogState(Struct, frozen=True):
     """The guarantee of each resource that this node defines."""
     vanished: Collection[str] = ()
     """The sources that were once read, and that this node does not define."""
+    has_scopes: bool = False
 
     def record(self, key: str) -> Counterpart:
         return self.records.get(key, _NO_RECORD)
@@ -126,6 +127,7 @@ class ClaimRefused(Struct, frozen=True):
 
 class ClaimAccepted(Struct, frozen=True):
     name: str
+    has_ledger: bool
 
 
 class DispatchWanted(Struct, frozen=True):
@@ -207,7 +209,7 @@ class ReadKeptRows(Struct, frozen=True):
 
 
 class CheckRows(Struct, frozen=True):
-    """Look for the rows whose receipts name one of ``tables``, and ``serial`` or a later one. No stamp deleted them."""
+    """Look for the rows that the log has taken from one of ``tables`` since the stamp ``serial`` was issued."""
 
     tables: Collection[int]
     serial: int

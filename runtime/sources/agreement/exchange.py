@@ -119,7 +119,7 @@ class Exchange:
             await self._on_node(self._await_ledgers, resources)
 
     def interrupted(self) -> None:
-        """Call when the table has failed or changed. Its database may hold ledgers, and return without their end."""
+        """Call when the table has failed or changed. A ledger in the same database may have lost records."""
         if self.is_compared:
             self.is_compared = False
             self._node_loop.call_soon_threadsafe(self._tenure.check_ledgers)

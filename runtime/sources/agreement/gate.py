@@ -26,6 +26,7 @@ from .events import (
     Refuse,
     StepDown,
     Why,
+    resource_key,
     source_key,
 )
 from .step import is_behind, is_overtaken, refusal, step
@@ -36,7 +37,7 @@ FIRST_ANSWER_S = 2
 
 
 class AgreementGate(SourceGate):
-    """A failover does not wait for the comparison, since the log of a running cluster cannot go back in time."""
+    """Only the first leader after a start of all nodes waits for the comparison. A running log cannot go back."""
 
     def __init__(self, records: CounterpartStore, were_read_since: Callable[[int], bool]) -> None:
         self._records = records
@@ -46,8 +47,7 @@ class AgreementGate(SourceGate):
         self._compares = not records.directory.cluster_id.startswith(DISPOSABLE)
         self._token: FencingToken | None = None
         self.first_term = 0
-        """The term of the first leader that this process has known. The cluster runs once any leader since has acted.
-        """
+        """The first leader's term that this process has seen. An activation since then shows a running cluster."""
         self._since = 0
         self._log = records.state()
         """The log's state in this turn of the loop, as long as commands may be withheld."""
@@ -145,9 +145,12 @@ class AgreementGate(SourceGate):
             below = min(below, record.forgetting.prunable if record and record.forgetting else 0)
         return below
 
-    def claim_accepted(self, name: str) -> None:
+    def ledger_from(self, name: str) -> int | None:
+        return self._records.latest(resource_key(name)).ledger_from
+
+    def claim_accepted(self, name: str, has_ledger: bool) -> None:
         if tenure := self._records.effects.acting:
-            self._records.write(tenure, step(self._records.state(), ClaimAccepted(name)))
+            self._records.write(tenure, step(self._records.state(), ClaimAccepted(name, has_ledger)))
 
     def claim_refused(
         self, name: str, fence: Fence | None, step_down: Callable[[], None], wait: Callable[[Cause], None]

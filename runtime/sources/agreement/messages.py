@@ -175,6 +175,9 @@ class Messages:
         if lost:
             steps.append("list what is lost:  fencepost cluster losses")
             steps += [f"execute lost effects again:  {suggested('cluster redo', each)}" for each in self.lost_effects()]
+        if cancellations:
+            steps.append("the cancelled commands stay cancelled, so enqueue those that you need under new ids")
+        if rows or follow_ups:
             steps.append(_choice(name))
         else:
             steps.append(f"then run:  {suggested('cluster accept', name)}")

@@ -166,7 +166,14 @@ class RepairCalls:
             yield []
         ids = sorted(positions, key=positions.__getitem__)
         for first in range(0, len(ids), NAMED_AT_ONCE):
-            yield [Redo(name, request.by, request.note) for name in ids[first : first + NAMED_AT_ONCE]]
+            part, rows = ids[first : first + NAMED_AT_ONCE], machine.losses.by_id[Lost.ROW]
+            # To name a command is to choose that it runs, even if its row is lost.
+            chosen = [
+                Losses(Lost.ROW, rows[name].name, LossStatus.ACCEPTED, [name])
+                for name in part
+                if named and name in rows
+            ]
+            yield [*chosen, *(Redo(name, request.by, request.note) for name in part)]
         return Redone(len(ids), ids[:LISTED_MAX], skipped)
 
     def _open(self, name: str, ids: set[str] | None = None) -> Iterator[list[CommandLoss]]:

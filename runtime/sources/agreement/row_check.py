@@ -17,6 +17,7 @@ from ....outbox.state.loss_table import Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
 from ....outbox.state.on_end import is_follow_up_id
 from ....outbox.state.receipt import Receipt
+from ....outbox.state.record import CommandRecord
 from ..rows import note_of_source
 from ..table import Table, TableChanged, run_on
 from .events import CheckRows, Event, LossesReviewed, RowsChecked
@@ -45,14 +46,13 @@ class RowCheck:
             await self._decide(reviewed)
         async for receipts in self._on_node(self._taken()):
             created = await table.created([each.row_id for each in receipts.values()]) if receipts else {}
-            present = {name: each.is_for(created.get(each.row_id)) for name, each in receipts.items()}
+            present = {name: each.is_for(created.get((each.row_id, name))) for name, each in receipts.items()}
             if not all(present.values()):
                 self._records.loop.event_loop.call_soon_threadsafe(on_loss)
             await self._report(table, Lost.ROW, present)
-        if self._check.went_back:
+        if names := [name async for page in self._on_node(self._cancelled()) for name in page]:
             waiting = {name for _, name, _ in await table.cancellations(again=True)}
-            async for names in self._on_node(self._cancelled()):
-                await self._report(table, Lost.CANCELLATION, {name: name in waiting for name in names})
+            await self._report(table, Lost.CANCELLATION, {name: name in waiting for name in names})
 
     async def _report(self, table: Table, lost: Lost, present: Mapping[str, bool]) -> None:
         # The deletion of an earlier relay, whose answer never came, may have been committed during the check.
@@ -92,10 +92,20 @@ class RowCheck:
             yield page
 
     def _cancelled(self) -> Iterator[list[str]]:
+        """The commands that this source has cancelled since the stamp.
+
+        A client's command can be cancelled on arrival, just as the cancellation is deleted with that stamp. So such
+        commands count only if the source is known to have gone back.
+        """
         note, serial = note_of_source(self._name), self._check.serial
         for page in latest_finished(self._machine, CommandState.CANCELLED, since_ns=serial):
-            recent = (each for each in page if each.cancel_ns > serial)
+            recent = (
+                each for each in page if each.cancel_ns > serial and (self._check.went_back or self._is_own(each))
+            )
             yield [each.operation_id for each in recent if any(row.note.endswith(note) for row in each.rows)]
+
+    def _is_own(self, command: CommandRecord) -> bool:
+        return bool(command.receipt) and Receipt.decode(command.receipt).table in self._check.tables
 
     def _earlier_losses(self) -> Iterator[LossesReviewed]:
         serial = self._check.serial

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import Losses
 from ....outbox.state.loss_table import LossStatus, Lost
+from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart, Disagreement, Loss, ReusableIds
 from . import comparison, stamps
 from .events import (
@@ -75,10 +76,11 @@ def needs_new_incarnation(log: LogState, key: str, found: Disagreement) -> bool:
     """Whether the cluster would not work if the disagreement were merely accepted.
 
     A fenced resource remembers the log index that each lane has reached, and rejects the commands below it for good.
+    The tokens of scopes are log indexes too.
     """
     if is_overtaken(log, key, found):
         return key in map(resource_key, log.guarantees)
-    return is_behind(log, found) and Guarantee.FENCED in log.guarantees.values()
+    return is_behind(log, found) and (log.has_scopes or Guarantee.FENCED in log.guarantees.values())
 
 
 # -- a database that has gone back ----------------------------------------------------------------
@@ -93,7 +95,10 @@ def _rows_checked(log: LogState, event: RowsChecked) -> list[Action]:
 
 
 def _losses_reviewed(log: LogState, event: LossesReviewed) -> list[Action]:
-    """A stamp from between the taking of a row and its loss was stored only by the database that had the row."""
+    """End the losses of rows if the database that had those rows is back.
+
+    Only that database can have a stamp which was issued after the row was taken, and before the loss was found.
+    """
     back = [loss for loss, taken_after in event.losses if taken_after < event.serial <= loss.issued]
     by_kind = {lost: [each.operation_id for each in back if each.lost is lost] for lost in Lost}
     return [Losses(lost, event.name, LossStatus.FOUND, ids) for lost, ids in by_kind.items() if ids]
@@ -142,7 +147,13 @@ def _claim_refused(log: LogState, event: ClaimRefused) -> list[Action]:
 def _claim_accepted(log: LogState, event: ClaimAccepted) -> list[Action]:
     record = log.record(key := resource_key(event.name))
     left = tuple(each for each in record.disagreements if not is_overtaken(log, key, each))
-    return [] if left == record.disagreements else [Store(key, replace(record, disagreements=left))]
+    updated = replace(record, disagreements=left)
+    # A resource may get a ledger under its old name. Its earlier successes have no record there, but are not lost.
+    if event.has_ledger and record.ledger_from is None:
+        updated = replace(updated, ledger_from=log.index)
+    elif not event.has_ledger and log.level >= RECEIPTS_LEVEL and log.guarantees.get(event.name) is Guarantee.FENCED:
+        updated = replace(updated, ledger_from=None)
+    return [] if updated == record else [Store(key, updated)]
 
 
 def _dispatch_wanted(log: LogState, event: DispatchWanted) -> list[Action]:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from ....api.handlers.levels import FeatureLevels
 from ....api.losses import DisagreementStatus
 from ....base.errors import NotLeader
+from ....leases.state.machine import CoordinationMachine
 from ....outbox.dispatch.proposing import CallbackSink, propose
 from ....outbox.dispatch.sources import Dispatching, Leadership
 from ....outbox.state.codec import Losses, OutboxEntry, Tick
@@ -44,12 +45,14 @@ class CounterpartStore:
         machine: OutboxMachine,
         effects: Dispatching,
         levels: FeatureLevels,
+        scopes: CoordinationMachine,
     ) -> None:
         self.directory = directory
         self.loop = loop
         self.machine = machine
         self.effects = effects
         self.levels = levels
+        self._scopes = scopes
         self.defined: Collection[str] = ()
         """The names of this node's sources."""
         self.once_defined: set[str] = set()
@@ -99,6 +102,7 @@ class CounterpartStore:
             self.machine.losses,
             {name: each.guarantee for name, each in self.effects.resources.items()},
             self.vanished(),
+            bool(self._scopes.state.leases or self._scopes.state.checkpoints),
         )
 
     def messages(self, log: LogState | None = None) -> Messages:

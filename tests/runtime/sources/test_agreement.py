@@ -644,3 +644,20 @@ async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
         await take(shop, "c", resource="books", lane="a")
         await reaches(shop, "c", "succeeded")
         assert await agrees(shop)
+
+
+@only_sqlite
+async def test_successes_from_before_a_resource_had_a_ledger_are_not_lost(shop):
+    def define(outbox):
+        outbox.handlers("books", guarantee="fenced")
+        outbox.effect("charge", resource="books")(lambda context, payload: None)
+
+    shop.execute("CREATE TABLE books(id)")
+    async with shop.node(define=define):
+        await shop.client.submit(Command("before", "books", "charge", "", b"{}"))
+    for name in ("lost", "after"):
+        async with shop.node(BOOKS.format(keys=shop.keys)):
+            await shop.client.submit(Command(name, "books", "charge", "", b"{}"))
+            listed = await shop.client.call("cluster.losses", {})
+        shop.execute("DELETE FROM fencepost_operations")
+    assert [each["id"] for each in listed["commands"]] == ["lost"]

@@ -6,6 +6,7 @@ import pytest
 
 from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
+from fencepost.outbox.state import retention
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
@@ -137,13 +138,18 @@ def test_redo_that_fails_leaves_the_loss_open(shop):
     assert (shop.executions()["lost"], causes(shop)) == (1, [])
 
 
-def test_redone_command_reports_its_success_only_once(shop):
+@pytest.mark.parametrize("fails_first", [False, True])
+def test_redone_command_reports_its_success_only_once(shop, fails_first):
     shop.kill("n1")
-    shop.on_end = {("db", "credit"): shop.on_end["cards", "credit"]._replace(resource="mail")}
+    shop.on_end = {("db", "credit"): shop.on_end["cards", "credit"]._replace(resource="mail", states=("succeeded",))}
     shop.work()
     shop.order("back")
     lose(shop)
     assert shop.refused() == {"back": "EFFECT_LOST"}
+    if fails_first:
+        shop.resources["db"].inner._apply = lambda *_: failed("no such order")
+        shop.call("cluster.redo", resource="db")
+        del shop.resources["db"].inner._apply
     shop.call("cluster.redo", resource="db")
     shop.work()
     assert (shop.executions()["back"], shop.settlements("back"), shop.findings()) == (1, 1, [])
@@ -218,18 +224,20 @@ def test_records_that_an_earlier_incarnation_may_have_pruned_are_not_missed(shop
 
 
 @pytest.mark.parametrize("shop", [{"retention": Retention(10 * SECOND)}], indirect=True)
-def test_open_loss_keeps_its_command_and_a_settled_one_is_forgotten_with_it(shop):
+def test_open_loss_keeps_its_command_and_a_settled_one_is_forgotten_with_it(shop, monkeypatch):
+    monkeypatch.setattr(retention, "AFTER_REPAIR_NS", 3 * SECOND)
     names = [f"back-{number:02}" for number in range(20)]
     for name in names:
         shop.order(name, lane="")
     lose(shop)
     shop.work(15)
     machine = shop.node("n1").machine
-    assert (list(machine.commands), bool(machine.archive.count)) == (names, True)
+    assert (list(machine.commands), bool(machine.archive.count)) == (["first", *names], True)
     shop.call("cluster.redo", resource="db", ids=names[::2])
-    sql(shop, "DELETE FROM fencepost_outbox")
     shop.call("cluster.accept")
+    shop.work(5)
     assert (list(machine.commands), machine.losses.by_number) == (names[::2], {})
+    assert (list(shop.executions()), shop.database.operation_ids()) == (["first", *names[::2]], [])
 
 
 @pytest.mark.parametrize("shop", [{"retention": Retention(SECOND // 2)}], indirect=True)
@@ -315,3 +323,72 @@ def test_table_that_was_handed_over_halts_nothing(shop, unfinished):
         assert (state(shop, name), causes(shop)) == ("succeeded", [("shop", "disagreement")] * bool(unfinished))
     assert shop.call("cluster.accept").done
     assert causes(shop) == []
+
+
+@pytest.mark.parametrize("has_scopes", [False, True])
+def test_older_log_without_a_fenced_resource_is_accepted_unless_it_has_scopes(shop, has_scopes):
+    shop.define("n1", "db", None)
+    if has_scopes:
+        assert shop.call("lease.grant", session=bytes(16), leases=[(1, "job", 60_000, "ada", False)]).done
+    saved = shop.save_log()
+    shop.order("later", "mail", in_s=100)
+    shop.work()
+    shop.put_log(saved)
+    shop.order("next", "mail")
+    shop.work()
+    shop.call("cluster.accept")
+    shop.work()
+    assert shop.executions()["next"] == (not has_scopes)
+
+
+@pytest.mark.parametrize("row_survives", [False, True])
+def test_cancellation_that_is_lost_before_its_deletion_is_listed_and_hits_no_new_row(shop, row_survives):
+    saved = shop.save_database()
+    shop.order("expire-7", "mail", in_s=100)
+    shop.work(3)
+    saved = shop.save_database() if row_survives else saved
+    shop.database.cancel("expire-7", in_time=True)
+    shop.run_until(lambda: state(shop, "expire-7") == "cancelled")
+    shop.put_database(saved)
+    shop.order("expire-7", "mail", in_s=100)
+    shop.work(4)
+    assert shop.losses() == [("cancellation" if row_survives else "row", "expire-7")]
+    assert ("stay cancelled" in shop.findings()[0].remedy, not shop.refused()) == (row_survives, row_survives)
+
+
+def test_row_whose_new_id_is_undone_by_a_second_failover_is_lost_too(shop):
+    lose(shop, "order", resource="mail")
+    shop.order("order", "mail")
+    shop.work()
+    saved = shop.save_database()
+    shop.repair(cancel=True)
+    shop.put_database(saved)
+    shop.work()
+    assert shop.losses() == [("row", "orderb")]
+
+
+def test_named_redo_of_a_lost_row_runs_without_a_further_choice(shop):
+    lose(shop, "gone")
+    shop.call("cluster.redo", resource="db", ids=["gone"])
+    assert (shop.executions()["gone"], shop.findings()) == (1, [])
+
+
+def test_command_that_was_cancelled_on_the_wrong_database_stays_on_record(shop):
+    older = shop.save_database()
+    shop.order("valid", "mail", in_s=20)
+    shop.work()
+    latest = shop.save_database()
+    shop.put_database(older)
+    shop.repair(cancel=True)
+    shop.put_database(latest)
+    shop.work()
+    assert shop.losses(accepted=True) == [("row", "valid")]
+
+
+def test_idle_resource_that_shares_no_database_with_a_source_is_checked_too(shop):
+    saved = shop.resources["db"].backup()
+    shop.order("lost")
+    shop.work(4)
+    shop.resources["db"].restore(saved)
+    shop.work(62)
+    assert shop.losses() == [("effect", "lost")]
