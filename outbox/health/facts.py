@@ -101,8 +101,10 @@ class SourceFacts:
     unread_tables: Sequence[str] = ()
     """The database's other outbox tables that have rows, and that no node reads."""
     missing_migration: str = ""
-    """What an operator has to do before the source is compared with the log, and can keep rows."""
+    """What an operator has to do before the source is compared with the log, and can keep rows and endings."""
     keep_rows: bool = False
+    lacks_only_endings: bool = False
+    """Whether the source keeps its rows, but not how commands have ended."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -204,7 +204,10 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
         row_id, error = source.first_refused
         remedy = _UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else _row_remedy(error)
         yield found(Severity.DEGRADED, "errors", f"row {row_id} was refused: {error}", remedy)
-    if source.missing_migration and source.keep_rows:
+    if source.lacks_only_endings:
+        message = "a restore could execute commands that have failed or been cancelled since its backup"
+        yield found(Severity.NOTICE, "missing-migration", message, source.missing_migration)
+    elif source.missing_migration and source.keep_rows:
         yield found(
             Severity.DEGRADED, "missing-migration", "it has keep_rows, but keeps none", source.missing_migration
         )

@@ -34,7 +34,8 @@ _READ_MISPLACED = f"""SELECT relname AS name, format('fencepost.%I', relname) AS
         ) AS twin
     FROM pg_class AS stored WHERE relnamespace = 'fencepost'::regnamespace AND relkind IN ('r', 'p', 'v', 'm', 'f')
         AND relname <> ALL($1::name[])
-        AND relname NOT IN ('fencepost_outbox', 'fencepost_source', 'fencepost_kept') ORDER BY relname"""
+        AND relname NOT IN ('fencepost_outbox', 'fencepost_source', 'fencepost_kept', 'fencepost_endings')
+    ORDER BY relname"""
 
 
 async def hide_ledger(connection: Any) -> bool:

@@ -1,8 +1,9 @@
 """Keeps the sequences of fencepost's tables ahead of their rows. No I/O.
 
 Logical replication copies rows but no sequences, so after a move the numbers would start at 1 again. A trigger that
-fires only on the subscriber prevents that. Tables from releases up to 0.5 lack the trigger, so each claim also checks
-the sequences. The numbers must still come from sequences, because applications and older releases write rows too.
+fires only on the subscriber prevents that. Tables from releases up to 0.5 lack the trigger until they are migrated, so
+each claim also checks the sequences. The numbers must still come from sequences, because applications and older
+releases write rows too.
 """
 
 from __future__ import annotations

@@ -25,6 +25,11 @@ SCHEMA_LOCK = 0x66656E6365
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
 TABLES = ("fence", "claims", "operations", "lanes", "refusals", "format", "modes", "unfenced", "writers")
 """The tables of :data:`SCHEMA` and of the guards."""
+FOLLOW_REPLICATION = (
+    follow_replication("fencepost.operations", "accepted")
+    + follow_replication("fencepost.claims", "sequence")
+    + follow_replication("fencepost.refusals", "sequence")
+)
 SCHEMA = f"""
 -- IF NOT EXISTS would need the CREATE privilege on the database even if an administrator has made the schema.
 DO $$ BEGIN IF to_regnamespace('fencepost') IS NULL THEN CREATE SCHEMA fencepost; END IF; END $$;
@@ -90,10 +95,7 @@ CREATE TABLE fencepost.refusals (
 );
 CREATE TABLE fencepost.format (version integer NOT NULL);
 ALTER TABLE fencepost.format REPLICA IDENTITY FULL;
-{follow_replication("fencepost.operations", "accepted")}
-{follow_replication("fencepost.claims", "sequence")}
-{follow_replication("fencepost.refusals", "sequence")}
-"""
+{FOLLOW_REPLICATION}"""
 _CATCH_UPS = (
     catch_up(
         "fencepost.operations",

@@ -17,11 +17,11 @@ from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
 from .database import schema as ledger
 
-VERSION = 2
+VERSION = 3
 """Rises when the tables change."""
 TABLES = ("fencepost_outbox", "fencepost_source")
 """The tables without which a source cannot work."""
-ROW_TABLES = ("fencepost_outbox", "fencepost_kept")
+ROW_TABLES = ("fencepost_outbox", "fencepost_kept", "fencepost_endings")
 DROP_TABLES = [f"DROP TABLE IF EXISTS {table}" for table in dict.fromkeys(TABLES + ROW_TABLES)]
 DIALECTS = {"sqlite": "..sources.sqlite", "postgresql": "..sources.postgres_schema"}
 _IF_PERMITTED = """DO $permitted$ BEGIN EXECUTE $statement${}$statement$;
@@ -38,7 +38,8 @@ def add_tables(target: object, *, version: int = 1) -> None:
 
     Alembic's autogenerate then leaves every table of fencepost alone. Unless a migration already has at least this
     ``version`` of the tables, it writes ``add_tables(op, version=N)``, which creates whatever is missing. Version 2
-    came with 0.5.0. ``drop_all`` drops the source's tables. Raises :class:`ConfigurationError`.
+    came with 0.5.0, and version 3 with 0.6.0. ``drop_all`` drops the source's tables.
+    Raises :class:`ConfigurationError`.
     """
     from sqlalchemy import DDL, event, inspect
 
@@ -86,13 +87,14 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
         raise ConfigurationError(f"a source needs PostgreSQL or SQLite, not {dialect}")
     source = import_module(DIALECTS[dialect], __package__)
     if columns is None:  # Only PostgreSQL can add a column unless it exists.
-        script = source.SCHEMA + (source.STAMP_MIGRATION if dialect == "postgresql" else "")
+        script = source.BASE_SCHEMA + (source.STAMP_MIGRATION if dialect == "postgresql" else "")
     else:  # Even a statement with IF NOT EXISTS would block the writers of an existing table.
         rows, fence = map(columns, TABLES)
-        script = "" if rows and fence else source.SCHEMA
+        script = "" if rows and fence else source.BASE_SCHEMA
         script += source.STAMP_MIGRATION if fence and "serial" not in fence else ""
     wrapper = _IF_PERMITTED if dialect == "postgresql" else "{}"
-    return [*filter(None, script.split(";\n")), *map(wrapper.format, ledger.statements(dialect))]
+    endings = source.ENDINGS_MIGRATION.removesuffix(";\n")
+    return [*filter(None, script.split(";\n")), endings, *map(wrapper.format, ledger.statements(dialect))]
 
 
 def _columns(connection: Any, table: str) -> list[str]:

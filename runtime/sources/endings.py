@@ -28,7 +28,7 @@ from .table import Table, run_on
 UNWRITTEN_MAX = 100_000
 """If more endings wait for an unavailable source, the further ones are later looked up in the state."""
 ROW_CHARACTERS = 1 << 18
-"""A row of ``fencepost_kept`` ends with the ending that reaches this size."""
+"""A row of ``fencepost_endings`` ends with the ending that reaches this size."""
 PAUSE_S = 0.01
 """The pause between two writes, so that a flood of failures leaves the database to the application."""
 VISITED_AT_ONCE = 1000

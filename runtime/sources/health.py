@@ -45,6 +45,7 @@ class SourceHealth:
         )
         if self._exchange:
             facts.missing_migration, facts.keep_rows = self._exchange.missing_migration, bool(self._exchange.keep_ns)
+            facts.lacks_only_endings = self._exchange.lacks_only_endings
         if survey and survey.refused_rows:
             row_id, *_, error = survey.refused_rows[0]
             facts.refused = survey.refused

@@ -25,6 +25,8 @@ from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
 from .postgres_connection import SourceConnection
 from .postgres_schema import (
+    ENDINGS_MIGRATION,
+    HAS_ENDINGS,
     HAS_KEPT,
     HAS_STAMP,
     IDLE_LOCK,
@@ -72,7 +74,7 @@ from .table import (
     read_refused,
 )
 
-__all__ = ["MIGRATION", "SCHEMA", "STAMP_MIGRATION", "PostgresTable"]
+__all__ = ["ENDINGS_MIGRATION", "MIGRATION", "SCHEMA", "STAMP_MIGRATION", "PostgresTable"]
 
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
@@ -178,10 +180,11 @@ _KEEP = _DELETE_AND_STAMP.format(
     KEPT_COLUMNS, f"kept AS (INSERT INTO fencepost_kept (serial, {KEPT_COLUMNS}) SELECT $9::bigint, * FROM deleted),"
 )
 _OFFER = f"UPDATE fencepost_source SET offered = $4 WHERE {_IS_OWNER} RETURNING serial"
-_LAYOUT = f"""SELECT {HAS_STAMP}, {HAS_KEPT} AND {_IS_MIGRATED}
-    AND NOT row_security_active(to_regclass('fencepost_kept'))
-    AND (SELECT bool_and(has_table_privilege(to_regclass('fencepost_kept'), needed))
+_MAY_KEEP_IN = """NOT row_security_active(to_regclass('{0}'))
+    AND (SELECT bool_and(has_table_privilege(to_regclass('{0}'), needed))
         FROM unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) AS needed)"""
+_LAYOUT = f"""SELECT {HAS_STAMP}, {HAS_KEPT} AND {_IS_MIGRATED} AND {_MAY_KEEP_IN.format("fencepost_kept")},
+    {HAS_ENDINGS} AND {_MAY_KEEP_IN.format("fencepost_endings")}"""
 _SELECT_KEPT = f"""SELECT id::bigint, 0 AS version, operation_id::text, resource::text, effect::text, lane::text,
     payload::text,{{added}} error::text, {_CREATED}"""
 _KEPT = f"""SELECT {_ROW}, serial, error FROM (
@@ -194,9 +197,8 @@ _KEPT = f"""SELECT {_ROW}, serial, error FROM (
     ) AS taken ORDER BY id, serial LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS} ORDER BY id, serial"""
 _KEEP_ENDINGS = f"""{KEEP_ENDINGS}
     HAVING ($3::text, $4::bigint, $5::bigint) = ({READ_OWNER} WHERE id = 1) RETURNING 1"""
-_PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial >= 0 AND serial <= (SELECT max(serial) FROM
-        (SELECT serial FROM fencepost_kept WHERE serial >= 0 AND serial < $1
-            ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)
+_PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial <= (SELECT max(serial) FROM
+        (SELECT serial FROM fencepost_kept WHERE serial < $1 ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)
     RETURNING 1) SELECT count(*) >= {PRUNED_AT_ONCE} FROM pruned"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
@@ -242,7 +244,7 @@ class PostgresTable:
         """The database session that holds the advisory lock which tells writers that the relay is idle."""
         self._quiet_reads = _IDLE_AFTER_READS
         """The number of consecutive reads that found no new row at all."""
-        self._migrated = False
+        self._migrated = self._has_endings = False
         self._started = 0.0
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
@@ -266,8 +268,9 @@ class PostgresTable:
     async def _state(self, session: Session, lock: str = "") -> SourceState:
         await check_tables(session, self._name, self._connection.place)
         row = await session.fetchval(f"SELECT (SELECT to_json(s.*)::text FROM fencepost_source s {lock})")
-        has_columns, can_keep = await session.fetchrow(_LAYOUT)
-        return SourceState.of(row and json.loads(row), has_columns=has_columns, can_keep=can_keep)
+        has_columns, can_keep, has_endings = await session.fetchrow(_LAYOUT)
+        state = SourceState.of(row and json.loads(row), has_columns=has_columns, can_keep=can_keep)
+        return state._replace(can_keep_endings=state.can_keep and has_endings)
 
     async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         self._owner = owner
@@ -279,6 +282,7 @@ class PostgresTable:
                 self._migrated, self._started = await session.fetchrow(f"SELECT {_IS_MIGRATED}, {_STARTED}")
                 await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
                 self.stamp, compared = state.stamp, state._replace(owner=owner)
+                self._has_endings = state.can_keep_endings
                 owner.check(await session.fetchrow(READ_OWNER))
                 await advance_ids(session, has_kept=state.can_keep)
                 if not await session.fetch(_RETRY_REFUSED, _json(effects)):
@@ -382,12 +386,14 @@ class PostgresTable:
         return True
 
     async def endings(self, after: int) -> Sequence[Sequence[Any]]:
-        return list(await self._connection.fetch(ENDINGS, after))
+        return list(await self._connection.fetch(ENDINGS, after)) if self._has_endings else []
 
     async def prune(self, before: int) -> bool:
         [(more,)] = await self._connection.fetch(_PRUNE, before)
+        if more or not self._has_endings:
+            return bool(more)
         # Endings go last, so that a restore finds no row whose ending has been pruned.
-        return bool(more) or len(await self._connection.fetch(f"{PRUNE_ENDINGS} RETURNING 1", before)) >= PRUNED_AT_ONCE
+        return len(await self._connection.fetch(f"{PRUNE_ENDINGS} RETURNING 1", before)) >= PRUNED_AT_ONCE
 
     async def wait(self, empty_reads: int) -> None:
         session = await self._connection.open()

@@ -6,6 +6,7 @@ from ...base.errors import ConfigurationError
 from ...resources.postgres.connection import Session
 from ...resources.postgres.guard_tables import PATIENCE_MS
 from ...resources.postgres.sequences import TRIGGER, catch_up, follow_replication
+from ...resources.postgres.tables import FOLLOW_REPLICATION as LEDGER_TRIGGERS
 from .postgres_policies import restricted_table
 from .table import (
     OWNER_COLUMNS,
@@ -31,9 +32,10 @@ CREATE TABLE IF NOT EXISTS fencepost_kept (
 );
 CREATE INDEX IF NOT EXISTS fencepost_kept_serial ON fencepost_kept (serial);
 """
+_ENDINGS_TABLE = "CREATE TABLE IF NOT EXISTS fencepost_endings (serial bigint PRIMARY KEY, endings text NOT NULL);"
 _FOLLOW_REPLICATION = follow_replication("fencepost_outbox", "id", "fencepost_kept")
 # The payload is text because a json column refuses parameters that a driver declares as strings.
-SCHEMA = f"""\
+BASE_SCHEMA = f"""\
 CREATE TABLE IF NOT EXISTS fencepost_outbox (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     operation_id text NOT NULL DEFAULT gen_random_uuid(),
@@ -62,6 +64,8 @@ CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEM
     WHEN (NOT pg_try_advisory_xact_lock_shared({IDLE_LOCK}))
     EXECUTE FUNCTION fencepost_outbox_notify();
 {_KEPT_TABLE}{_FOLLOW_REPLICATION}"""
+"""Leaves ``fencepost_endings`` to ``ENDINGS_MIGRATION``, which copies the grants if the other tables exist already."""
+SCHEMA = f"{BASE_SCHEMA}{_ENDINGS_TABLE}\n"
 MIGRATION = """\
 ALTER TABLE fencepost_outbox
     ADD COLUMN not_before timestamptz,
@@ -74,16 +78,53 @@ STAMP_MIGRATION = _KEPT_TABLE + "".join(
 
 HAS_STAMP = f"""(SELECT count(*) = {len(STAMP_TYPES)} FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_source') AND attname IN {tuple(STAMP_TYPES)})"""
-HAS_KEPT = """coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_kept'))
+_IS_BESIDE_OUTBOX = """coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass('{}'))
     = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('fencepost_outbox')), false)"""
 """A table in a later schema of the search path would be that of another source."""
+HAS_KEPT, HAS_ENDINGS = map(_IS_BESIDE_OUTBOX.format, ("fencepost_kept", "fencepost_endings"))
+
+
+def _optional(what: str, condition: str, statements: str) -> str:
+    """A PL/pgSQL block that only warns if the role lacks a right or a table is busy. Nodes work without ``what``."""
+    return f"""BEGIN IF {condition} THEN
+{statements}END IF;
+EXCEPTION WHEN insufficient_privilege OR lock_not_available OR deadlock_detected THEN
+    RAISE WARNING USING MESSAGE = 'fencepost has not added {what}: ' || SQLERRM;
+END;"""
+
+
+_LACKS_TRIGGER = f"""to_regclass('{{0}}') IS NOT NULL
+    AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass('{{0}}') AND tgname = '{TRIGGER}')"""
+# If row security keeps a role out of fencepost_kept, the copy of its grant must not let it into the new table.
+_ADD_ENDINGS = f"""{_ENDINGS_TABLE}
+FOR copied IN SELECT 'GRANT ' || privilege_type || ' ON fencepost_endings TO '
+        || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+    FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner))) WHERE oid = to_regclass('fencepost_kept')
+LOOP EXECUTE copied; END LOOP;
+IF (SELECT relrowsecurity FROM pg_class WHERE oid = to_regclass('fencepost_kept')) THEN
+    ALTER TABLE fencepost_endings ENABLE ROW LEVEL SECURITY;
+END IF;
+"""
+ENDINGS_MIGRATION = f"""\
+DO $migration$ DECLARE
+    old_path text := current_setting('search_path'); old_timeout text := current_setting('lock_timeout'); copied text;
+BEGIN
+PERFORM set_config('search_path', relnamespace::regnamespace::text, true),
+    set_config('lock_timeout', '{PATIENCE_MS}', true) FROM pg_class WHERE oid = 'fencepost_outbox'::regclass;
+{_optional("fencepost_endings", "to_regclass('fencepost_endings') IS NULL", _ADD_ENDINGS)}
+{_optional("the triggers of the source", _LACKS_TRIGGER.format("fencepost_kept"), _FOLLOW_REPLICATION)}
+{_optional("the triggers of the ledger", _LACKS_TRIGGER.format("fencepost.operations"), LEDGER_TRIGGERS)}
+PERFORM set_config('search_path', old_path, true), set_config('lock_timeout', old_timeout, true);
+END $migration$;
+"""
+"""One statement that adds what the tables of 0.5.0 lack. It locks no table that is up to date."""
+
 _MAY_MIGRATE = """SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
     FROM pg_class WHERE oid = to_regclass('fencepost_source')"""
 _HAS_TABLES = "SELECT to_regclass('fencepost_outbox') IS NOT NULL AND to_regclass('fencepost_source') IS NOT NULL"
 _READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_outbox', schema)) IS NOT NULL, schema
     FROM unnest(current_schemas(false)) AS schema"""
 _LEDGER_SCHEMA = "fencepost"
-_HAS_TRIGGER = f"SELECT 1 FROM pg_trigger WHERE tgrelid = 'fencepost_outbox'::regclass AND tgname = '{TRIGGER}'"
 _RENUMBER = """DECLARE early bigint; BEGIN
     FOR early IN SELECT id FROM fencepost_outbox WHERE id <= reached
         AND created_at > (SELECT max(created_at) FROM {} WHERE id >= least(reached + 1, highest)) ORDER BY id
@@ -118,16 +159,14 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
     if migrate := needs_migration(source, await session.fetch(POSTGRES_ADDED)):
         await session.execute(MIGRATION)
     # Older tables work as they are, so a role that may not change them must still be able to start.
-    complete = await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT}")
     if await session.fetchval(_MAY_MIGRATE):
         await session.execute(
             "SELECT set_config('search_path', $1 || ',' || current_setting('search_path'), true)", target
         )
-        if not complete:
+        if not await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT}"):
             await session.execute(STAMP_MIGRATION)
-            complete = True
-        if not await session.fetch(_HAS_TRIGGER):  # If the table is busy, the next call adds the trigger.
-            await session.in_savepoint(session.execute, f"SET LOCAL lock_timeout = {PATIENCE_MS};{_FOLLOW_REPLICATION}")
+        await session.execute(ENDINGS_MIGRATION)
+    complete = await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT} AND {HAS_ENDINGS}")
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
     return Location(f"{target}.fencepost_outbox", skipped, migrate, complete)
 

@@ -60,9 +60,9 @@ class SourceSettings(ABC):
         return str(import_module(f".{self.kind}", __package__).SCHEMA)
 
     def migration(self, to: str = "0.3") -> str:
-        """The SQL that adds what version 0.3 or 0.5 has added to the tables."""
+        """The SQL that adds what version 0.3, 0.5 or 0.6 has added to the tables."""
         module = import_module(f".{self.kind}", __package__)
-        return str(module.MIGRATION if to == "0.3" else module.STAMP_MIGRATION)
+        return str({"0.3": module.MIGRATION, "0.5": module.STAMP_MIGRATION, "0.6": module.ENDINGS_MIGRATION}[to])
 
 
 @dataclass(frozen=True, kw_only=True)

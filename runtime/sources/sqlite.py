@@ -78,7 +78,10 @@ CREATE TABLE IF NOT EXISTS fencepost_kept (
 );
 CREATE INDEX IF NOT EXISTS fencepost_kept_serial ON fencepost_kept (serial);
 """
-SCHEMA = f"""\
+ENDINGS_MIGRATION = """\
+CREATE TABLE IF NOT EXISTS fencepost_endings (serial INTEGER PRIMARY KEY, endings TEXT NOT NULL);
+"""
+BASE_SCHEMA = f"""\
 CREATE TABLE IF NOT EXISTS fencepost_outbox (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
     operation_id TEXT NOT NULL DEFAULT (lower(hex(randomblob(16)))) CHECK (typeof(operation_id) = 'text'),
@@ -103,6 +106,7 @@ CREATE TRIGGER IF NOT EXISTS fencepost_outbox_updated AFTER UPDATE ON fencepost_
 CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_outbox
     WHEN OLD.error IS NOT NULL {_COUNT_EDIT}
 {_KEPT_TABLE}"""
+SCHEMA = BASE_SCHEMA + ENDINGS_MIGRATION
 MIGRATION = "".join(f"ALTER TABLE fencepost_outbox ADD COLUMN {name} TEXT;\n" for name in ADDED_COLUMNS)
 STAMP_MIGRATION = _KEPT_TABLE + "".join(
     f"ALTER TABLE fencepost_source ADD COLUMN {name} {kind};\n" for name, kind in STAMP_TYPES.items()
@@ -147,12 +151,16 @@ _KEPT = f"""{_SELECT_KEPT.format("serial")} FROM fencepost_kept WHERE +serial > 
         AND {_READY.format(due="NULL")}
     ORDER BY id, serial"""
 _PRUNE = f"""DELETE FROM fencepost_kept
-    WHERE rowid IN (SELECT rowid FROM fencepost_kept WHERE serial >= 0 AND serial < $1 LIMIT {PRUNED_AT_ONCE})"""
+    WHERE rowid IN (SELECT rowid FROM fencepost_kept WHERE serial < $1 LIMIT {PRUNED_AT_ONCE})"""
 
 
 def _parameters(skipped: Skipped, **more: object) -> dict[str, Any]:
     paused, deferred = json.dumps(list(skipped.paused)), json.dumps(list(skipped.deferred))
     return {"paused": paused, "deferred": deferred, "horizon": skipped.horizon_ns / 1e9, **more}
+
+
+def _has_table(database: sqlite3.Connection, name: str) -> bool:
+    return bool(database.execute(f"PRAGMA table_info({name})").fetchall())
 
 
 def _is_migrated(database: sqlite3.Connection) -> bool:
@@ -185,6 +193,7 @@ class SqliteTable:
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
         self.poll_s = poll_s
         self.stamp: Stamp | None = None
+        self._has_endings = False
         self._fingerprint: Any = None
         self._select, self._due = _SELECT, "NULL"
         self._after = 0
@@ -228,10 +237,10 @@ class SqliteTable:
         await self._transact(lambda each: each.execute(f"DELETE FROM {table}").close(), write=True)
 
     def _state(self, database: sqlite3.Connection) -> SourceState:
-        if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():
+        if not _has_table(database, "fencepost_outbox"):
             raise not_initialised(self._name, f"{self._path} has no outbox table")
-        has_table = bool(database.execute("PRAGMA table_info(fencepost_kept)").fetchall())
-        return _state(database, can_keep=has_table and _is_migrated(database))
+        state = _state(database, can_keep=_has_table(database, "fencepost_kept") and _is_migrated(database))
+        return state._replace(can_keep_endings=state.can_keep and _has_table(database, "fencepost_endings"))
 
     async def state(self) -> SourceState:
         return await self._transact(self._state, write=False)
@@ -249,6 +258,7 @@ class SqliteTable:
             database.execute(SEIZE if compared and compared.owner else CLAIM, dict(zip("123", owner, strict=True)))
             owner.check(database.execute(READ_OWNER).fetchone())
             database.execute(_RETRY_REFUSED, (json.dumps(list(effects)),))
+            self._has_endings = state.can_keep_endings
             return state.stamp
 
         self._owner = owner
@@ -368,13 +378,15 @@ class SqliteTable:
         return bool(await self._unless_busy(work))
 
     async def endings(self, after: int) -> Sequence[Sequence[Any]]:
+        if not self._has_endings:
+            return []
         return await self._transact(lambda each: each.execute(ENDINGS, {"1": after}).fetchall(), write=False)
 
     async def prune(self, before: int) -> bool:
         def work(database: sqlite3.Connection) -> bool:
             # Endings go last, so that a restore finds no row whose ending has been pruned.
-            counts = (database.execute(each, {"1": before}).rowcount for each in (_PRUNE, PRUNE_ENDINGS))
-            return PRUNED_AT_ONCE in counts
+            statements = (_PRUNE, PRUNE_ENDINGS) if self._has_endings else (_PRUNE,)
+            return any(database.execute(each, {"1": before}).rowcount == PRUNED_AT_ONCE for each in statements)
 
         return bool(await self._unless_busy(work))
 

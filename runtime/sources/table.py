@@ -68,14 +68,11 @@ KEPT_COLUMNS = "id, operation_id, resource, effect, lane, payload, error, create
 NOT_DELETED = 2**63 - 1
 """The ``Kept.serial`` of a row that is still in the outbox table, although a log may have taken its command."""
 PRUNED_AT_ONCE = 2 * BATCH_ROWS
-ENDINGS = """SELECT -serial, payload FROM fencepost_kept
-    WHERE serial < -CAST($1 AS bigint) ORDER BY serial DESC LIMIT 64"""
-"""Endings are stored in ``fencepost_kept`` under negated serials, where no version looks for kept rows."""
-KEEP_ENDINGS = """INSERT INTO fencepost_kept (serial, id, payload)
-    SELECT coalesce(min(serial), -CAST($1 AS bigint)) - 1, 0, CAST($2 AS text) FROM fencepost_kept WHERE serial < -$1"""
-PRUNE_ENDINGS = f"""DELETE FROM fencepost_kept WHERE serial < 0 AND serial >= (SELECT min(serial) FROM
-    (SELECT serial FROM fencepost_kept WHERE serial < 0 AND serial > -CAST($1 AS bigint)
-        ORDER BY serial DESC LIMIT {PRUNED_AT_ONCE}) AS oldest)"""
+ENDINGS = "SELECT serial, endings FROM fencepost_endings WHERE serial > $1 ORDER BY serial LIMIT 64"
+KEEP_ENDINGS = """INSERT INTO fencepost_endings (serial, endings)
+    SELECT coalesce(max(serial), CAST($1 AS bigint)) + 1, CAST($2 AS text) FROM fencepost_endings WHERE serial > $1"""
+PRUNE_ENDINGS = f"""DELETE FROM fencepost_endings WHERE serial <= (SELECT max(serial) FROM
+    (SELECT serial FROM fencepost_endings WHERE serial < $1 ORDER BY serial LIMIT {PRUNED_AT_ONCE}) AS oldest)"""
 READ_OWNER = "SELECT cluster, incarnation, term FROM fencepost_source"
 CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VALUES (1, $1, $2, $3)
     ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
@@ -122,6 +119,8 @@ class SourceState(NamedTuple):
     can_keep: bool = False
     offered: Collection[int] = ()
     """With ``keep_rows``, the ids of the rows that may have been taken and not deleted."""
+    can_keep_endings: bool = False
+    """Whether the nodes can use ``fencepost_endings``, which was added in 0.6.0, as well as ``fencepost_kept``."""
 
     @classmethod
     def of(cls, row: Mapping[str, Any] | None, *, has_columns: bool, can_keep: bool) -> SourceState:
@@ -181,7 +180,7 @@ class Location(NamedTuple):
     migrated: bool = False
     """Whether the table existed, and has now been given the added columns."""
     complete: bool = True
-    """False if the stamp's columns or ``fencepost_kept`` are missing, and the database role may not create them."""
+    """False if the stamp's columns or the newer tables are missing, and the database role may not create them."""
 
 
 class Skipped(NamedTuple):
@@ -272,6 +271,14 @@ def how_to_create(name: str) -> str:
     )
 
 
+def how_to_migrate(name: str) -> str:
+    return (
+        "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=3), "
+        "start with create_tables=True, or for nodes with a configuration file run  "
+        f"fencepost source init {name} --config FILE"
+    )
+
+
 class Table(Protocol):
     """One connection to an outbox table, for one task at a time. Failures raise a ``FencepostError``.
 
@@ -341,7 +348,7 @@ class Table(Protocol):
         """Store encoded endings under a new serial above ``time_ns``. Returns False if the database is locked."""
 
     async def endings(self, after: int) -> Sequence[Sequence[Any]]:
-        """The next batch of (serial, encoded endings), in the order of their serials."""
+        """The next batch of (serial, encoded endings), in order. Empty if :meth:`claim` found no usable table."""
 
     async def prune(self, before: int) -> bool:
         """Delete some kept rows and endings with serials below ``before``. Returns True if more may be left."""

@@ -18,8 +18,8 @@ from ...app import PATH, Session, subcommand
 @subcommand(
     examples=("fencepost source init shop --config n1.toml", "fencepost source init shop --config n1.toml --sql"),
     short_help="Create a source's outbox table.",
-    help="Create the table fencepost_outbox in the database of [sources.NAME]. It adds the columns that an "
-    "existing table lacks, is safe to repeat, and needs no running node.",
+    help="Create the table fencepost_outbox in the database of [sources.NAME]. It adds what the tables of an "
+    "older release lack, is safe to repeat, and needs no running node.",
 )
 @click.argument("name")
 @click.option(
@@ -35,7 +35,7 @@ from ...app import PATH, Session, subcommand
 @click.option("--upgrade", is_flag=True, help="With --sql: print the SQL for a table created before 0.3.0.")
 @click.option(
     "--upgrade-from",
-    type=click.Choice(["0.2", "0.3", "0.4"]),
+    type=click.Choice(["0.2", "0.3", "0.4", "0.5"]),
     help="With --sql: print the SQL that brings the tables of this version up to date.",
 )
 @click.option(
@@ -59,7 +59,7 @@ async def init(
     source = sources[name].resolved(os.environ)
     schema = source.migration() if upgrade and sql else source.schema()
     if upgrade_from and sql:
-        schema = (source.migration() if upgrade_from == "0.2" else "") + source.migration("0.5")
+        schema = "".join(source.migration(to) for to in ("0.3", "0.5", "0.6") if to > upgrade_from)
     result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
     if not sql:
         location = await create_table(source, in_schema)

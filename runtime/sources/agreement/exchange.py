@@ -14,7 +14,7 @@ from ....outbox.state.retention import forgotten_until_ns
 from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart
 from ..endings import EndingKeeper
 from ..kept import KeptRows
-from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, run_on
+from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, how_to_migrate, run_on
 from .events import (
     Action,
     CheckRows,
@@ -72,7 +72,8 @@ class Exchange:
         self._serial = 0
         """The highest serial that the table may have."""
         self.missing_migration = ""
-        """What an operator has to do before stamps are stored, and rows kept."""
+        """What an operator has to do before stamps are stored, and rows and endings kept."""
+        self.lacks_only_endings = False
         self.hurry = False
         """Whether the node is about to stop, so that an outdated stamp is to be replaced at once."""
         self._stamps = self._keeps = False
@@ -162,8 +163,10 @@ class Exchange:
             if await self._on_node(self.is_outdated):
                 await self.settle(table, [], [], await self.issue(table, 0))
         if self.keep_ns and self._stamps and now >= self._prune_at:
-            if not self._keeps and (await table.state()).can_keep:
-                raise TableChanged
+            if self.missing_migration:
+                source = await table.state()
+                if source.can_keep_endings if self._keeps else source.can_keep:
+                    raise TableChanged
             more = self._keeps and await table.prune(self._now_ns() - self.keep_ns)
             self._prune_at = now if more else now + PRUNE_S
 
@@ -232,18 +235,20 @@ class Exchange:
     def _plan(self, source: SourceState) -> None:
         self._stamps = source.stamp is not None and self._records.levels.level >= STAMPS_LEVEL
         self._keeps = self._stamps and source.can_keep and bool(self.keep_ns)
-        self.endings.begin(keeps=self._keeps)
+        self.lacks_only_endings = self._keeps and not source.can_keep_endings
+        self.endings.begin(keeps=self._keeps and source.can_keep_endings)
         self._stored, self._refresh_at, self.missing_migration = (), 0, ""
         if source.stamp is None:
-            self.missing_migration = (
-                "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=2), "
-                "start with create_tables=True, or for nodes with a configuration file run  "
-                f"fencepost source init {self._name} --config FILE"
-            )
+            self.missing_migration = how_to_migrate(self._name)
         elif not self._stamps:
             self.missing_migration = "raise the feature level:  fencepost cluster upgrade"
         elif self.keep_ns and not self._keeps:
             self.missing_migration = "create fencepost_kept, and GRANT SELECT, INSERT, DELETE on it to the nodes' role"
+        elif self.lacks_only_endings:
+            self.missing_migration = (
+                "if the table fencepost_endings exists, GRANT SELECT, INSERT, DELETE on it to the nodes' role; "
+                f"otherwise {how_to_migrate(self._name)}"
+            )
 
     async def _issue(self, stored: Stamp, rows: int, deferred: bool) -> Stamp:
         self._issued, holder = self._records.activity(), self._tenure.authority.holder

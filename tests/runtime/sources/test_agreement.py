@@ -104,6 +104,7 @@ def put_back(shop, table):
 
 def as_in_0_4(shop):
     shop.execute("DROP TABLE fencepost_kept")
+    shop.execute("DROP TABLE fencepost_endings")
     for name in STAMP_TYPES:
         shop.execute(f"ALTER TABLE fencepost_source DROP COLUMN {name}")
 
@@ -548,13 +549,14 @@ async def test_old_tables_work_and_their_migration_is_named_and_noticed(shop):
         assert await agrees(shop)
 
 
-async def test_printed_migration_completes_old_tables(shop):
-    as_in_0_4(shop)
+@pytest.mark.parametrize("release", ["0.4", "0.5"])
+async def test_printed_migration_completes_old_tables(shop, release):
+    as_in_0_4(shop) if release == "0.4" else shop.execute("DROP TABLE fencepost_endings")
     (shop.folder / "shared.toml").write_text(f"[sources.shop]\n{shop.keys}")
-    words = "source", "init", "shop", "--config", str(shop.folder / "shared.toml"), "--sql", "--upgrade-from", "0.4"
+    words = "source", "init", "shop", "--config", str(shop.folder / "shared.toml"), "--sql", "--upgrade-from", release
     (shop.execute if shop.url else shop.connection.executescript)((await asyncio.to_thread(run, *words)).stdout)
     async with shop.table() as table:
-        assert (await table.state()).can_keep
+        assert (await table.state()).can_keep_endings
 
 
 @only_postgres

@@ -13,12 +13,14 @@ import pytest
 from fencepost import Command, Permanent, Retry, Retryable, Wait
 from fencepost.base.errors import FencepostError, NotFound, StaleLeader
 from fencepost.runtime.sources import coordinator, endings
+from fencepost.runtime.sources.agreement import exchange
 from fencepost.runtime.sources.endings import EndingKeeper, decode
 from fencepost.runtime.sources.table import Owner, TableChanged
 
 from ...cli.running import run
+from ...servers.postgres import login_role
 from ...waiting import eventually_async
-from .support import Shop, only_sqlite
+from .support import Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +85,7 @@ class Bank:
         self.restored, self.calls, self.reports = True, [], []
 
     def kept(self):
-        rows = self.shop.execute("SELECT payload FROM fencepost_kept WHERE serial < 0 ORDER BY serial DESC").fetchall()
+        rows = self.shop.execute("SELECT endings FROM fencepost_endings ORDER BY serial").fetchall()
         return {each.id: each.state for (text,) in rows for each in decode(text)}
 
     async def findings(self):
@@ -217,12 +219,67 @@ async def test_endings_are_no_kept_rows_and_are_pruned_by_age(shop):
         for text, time_ns in (("a", 100), ("b", 100), ("c", 50), ("d", 300)):
             assert await table.keep_endings(text, time_ns)
         assert [tuple(each) for each in await table.endings(101)] == [(102, "b"), (103, "c"), (301, "d")]
-        assert not await table.kept(0, (), None)
+        assert not shop.execute("SELECT 1 FROM fencepost_kept").fetchall()
         assert not await table.prune(200)
         await successor.claim(Owner("c", 1, 2), ())
         with pytest.raises((StaleLeader, TableChanged)):
             await table.keep_endings("deposed", 400)
         assert [text for _, text in await table.endings(0)] == ["d"]
+
+
+async def check_only_rows_are_kept_until(bank, repair):
+    async def notices():
+        return [each for each in await bank.findings() if each.cause == "missing-migration"]
+
+    async def is_noticed():
+        return not await notices()
+
+    shop = bank.shop
+    async with bank.node(""):
+        await shop.status(state="active")
+        assert not await notices()
+    shop.execute("INSERT INTO fencepost_kept (serial, id, operation_id) VALUES (1, 0, 'expired')")
+    async with bank.node():
+        await bank.back_up()
+        await bank.take("unwanted", not_before=LATER)
+        await bank.call("command.cancel", "unwanted")
+        await bank.take("kept")
+        await bank.reach(kept="succeeded")
+        assert sorted(shop.execute("SELECT operation_id FROM fencepost_kept")) == [("kept",), ("unwanted",)]
+        [notice] = await notices()
+        assert (notice.severity, "source init shop" in notice.remedy, "GRANT" in notice.remedy) == (
+            "notice",
+            True,
+            True,
+        )
+        assert (
+            await asyncio.to_thread(run, "check", "health", "--strict", "--endpoints", shop.endpoint)
+        ).exit_code == 0
+    await bank.restore()
+    async with bank.node():
+        await bank.reach(kept="succeeded", unwanted="committed")
+        await repair()
+        await eventually_async(is_noticed)
+        await bank.call("command.cancel", "unwanted")
+        await eventually_async(lambda: bank.kept() == {"unwanted": "cancelled"})
+
+
+async def test_tables_of_0_5_keep_rows_and_their_migration_is_named_and_noticed(bank, monkeypatch):
+    monkeypatch.setattr(exchange, "PRUNE_S", 0.05)
+    bank.shop.execute("DROP TABLE fencepost_endings")
+    async with bank.shop.table() as table:
+        await check_only_rows_are_kept_until(bank, table.create)
+
+
+@only_postgres
+async def test_grants_of_0_5_keep_rows_and_the_new_grant_is_named_and_noticed(shop, bank, postgres, monkeypatch):
+    async def grant():
+        shop.execute("GRANT SELECT, INSERT, DELETE ON fencepost_endings TO web")
+
+    monkeypatch.setattr(exchange, "PRUNE_S", 0.05)
+    with login_role(postgres, "web") as shop.url:
+        shop.execute("GRANT ALL ON fencepost_outbox, fencepost_source, fencepost_kept TO web")
+        await check_only_rows_are_kept_until(bank, grant)
 
 
 @pytest.mark.parametrize("keeps", [True, False])
@@ -242,7 +299,7 @@ async def test_cancellation_waits_for_a_command_that_a_slower_source_has_kept(ba
         await bank.take(*["before"] * keeps, **cancellation)
     bank.shop.insert(0, operation_id="meanwhile", **cancellation)
     for each in (bank.shop, slow):
-        each.execute("DELETE FROM fencepost_kept WHERE serial < 0")  # Version 0.5.0 kept no endings.
+        each.execute("DROP TABLE fencepost_endings")  # Version 0.5.0 kept no endings.
     slow.execute("ALTER TABLE fencepost_outbox RENAME TO away")
     await bank.restore()
 

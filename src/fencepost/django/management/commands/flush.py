@@ -14,12 +14,16 @@ from django.db import connections
 
 from ....runtime.application.database.schema import forgetting
 from ....runtime.application.migrations import ROW_TABLES
+from ....runtime.sources.postgres_schema import HAS_ENDINGS
 
 _SOURCE = "fencepost_source"
 _LEDGER_ON_POSTGRES = f"""SELECT 'fencepost.' || relname FROM pg_class WHERE relnamespace = to_regnamespace('fencepost')
     AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'DELETE')
     AND (SELECT count(*) FROM pg_tables WHERE tablename = '{_SOURCE}') = 1"""
 """The ledger's tables, unless this role may not empty them, or they also protect the schemas of other tenants."""
+_ENDINGS = "fencepost_endings"
+_MAY_EMPTY_ENDINGS = f"SELECT {HAS_ENDINGS} AND has_table_privilege(to_regclass('{_ENDINGS}'), 'DELETE')"
+"""The grants that were written for 0.5.0 do not cover this table."""
 
 
 class Command(flush.Command):  # type: ignore[misc]  # Django has no types.
@@ -43,6 +47,9 @@ def _statements(connection: Any) -> list[str]:
         with connection.cursor() as cursor:
             cursor.execute(_LEDGER_ON_POSTGRES)
             found += [table for (table,) in cursor.fetchall()]
+            cursor.execute(_MAY_EMPTY_ENDINGS)
+            if not cursor.fetchone()[0]:
+                found = [table for table in found if table != _ENDINGS]
     # The ledger needs the source's claim to find its owner, and a relay locks that claim before it locks rows.
     statements = forgetting(connection.vendor, f"SELECT cluster FROM {_SOURCE}")
     statements |= {table: f"DELETE FROM {table}" for table in (_SOURCE, *ROW_TABLES)}
