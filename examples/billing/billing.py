@@ -44,7 +44,7 @@ class Invoice(Base):
     payment: Mapped[str | None]
 
 
-add_tables(Base.metadata, version=2)
+add_tables(Base.metadata, version=3)
 
 
 class Customer(BaseModel):
