@@ -186,7 +186,7 @@ def summary(row: Mapping[str, Any]) -> str:
             accepted = f", accepted by {content['by']}" if content.get("by") else ""
             return f"record of {content['key']}{accepted}" + _note({"note": "", **content})
         case "losses":
-            return f"lost {content['lost']}s of {content['name']}, {content['status']}: {', '.join(content['ids'])}"
+            return f"losses ({content['lost']}) of {content['name']}, {content['status']}: {', '.join(content['ids'])}"
         case "abandon":
             return f"{content['type']} {', '.join(content['ids'])}" + _note(content)
         case "uncertain":

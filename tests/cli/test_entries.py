@@ -53,7 +53,7 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Election("n1", TOKEN, [StageSeconds("elect", 0.5)]), "election of n1 1.3, 0.500 s"),
     (Cancel("a", TOKEN, True, "ordered twice"), "cancel a: ordered twice"),
     (Retry("a", 2, "fixed"), "retry a: fixed"),
-    (Losses(Lost.ROW, "shop", LossStatus.OPEN, ["a", "b"]), "lost rows of shop, open: a, b"),
+    (Losses(Lost.ROW, "shop", LossStatus.OPEN, ["a", "b"]), "losses (row) of shop, open: a, b"),
     (Abandon("ledger", TOKEN, ["a"], "refunded"), "abandon a: refunded"),
     (Redo("a", "ada", ""), "redo a"),
     (Redrive("a", ""), "redrive a"),
