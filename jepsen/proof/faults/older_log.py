@@ -24,7 +24,7 @@ LANE = "regular"
 LANES_MAX = 8
 
 
-@kind("cluster.wrong-disks", one_of("disks", "empty", "older"), one_of("due_s", 0, 30, 30))
+@kind("cluster.wrong-disks", one_of("disks", "empty", "older"), one_of("due_s", 0, 30))
 def wrong_disks(stage: Stage, disks: str, due_s: int) -> bool:
     """All nodes run for a while on empty disks, or on older copies of their own. Then the right disks come back."""
     if stage.world.database is not None:
@@ -47,8 +47,10 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
     insert(stage, "forgotten", due_ns=due_s and leader.loop.cluster_time_ns() + due_s * SECOND)
     if not is_taken(world, database, "forgotten") or not leader.leads:
         return
+    if not due_s:
+        world.run_for(WATCH_NS)  # If the last stamp shows no unfinished command, the other log need not halt.
     stage.happened["cluster.wrong-disks"] += 1
-    pending = leader.machine.pending[stage.resource(0).name].values()
+    pending = ledger.reference.at_end().machine.pending[stage.resource(0).name].values()
     must_halt = any(each.operation_id == "forgotten" for each in pending)
     for name in world.names:
         stage.end(name, None, world.kill)
@@ -103,9 +105,20 @@ def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -
     return second
 
 
+def _advice(world: World) -> dict[str, str]:
+    """The remedy of each node that reports a disagreement. No leader may last while a fence has a higher term."""
+    findings = ((node.name, each) for node in world.up() for each in node.health.findings())
+    return {name: each.remedy for name, each in findings if each.cause == "disagreement"}
+
+
+def _is_accepted(stage: Stage) -> bool:
+    job = stage.other_client().call("cluster.accept")
+    return within(stage.world, lambda: job.ended_ns) and job.done
+
+
 def _require_report(stage: Stage, database: Database, must_halt: bool) -> None:
     world, rows = stage.world, database.operation_ids()
-    reports = partial(reports_disagreement, world)
+    reports = partial(_advice, world)
     database.delay_s = 0.3  # A leader that did not wait for the comparison would now have time to act.
     writes = [
         stage.other_client().submit("direct", lane=LANE, wait=Wait.COMMITTED),
@@ -129,14 +142,13 @@ def _follow_remedy(stage: Stage, older: bool) -> Stage:
     world = stage.world
     is_fenced = any(each.spec.guarantee is Guarantee.FENCED for each in world.resources.values())
     delete_executed_rows(world)
-    if (is_fenced or not older) and ask(stage, "cluster.accept").done:
+    if (is_fenced or not older) and _is_accepted(stage):
         return stage
-    require(within(world, partial(reports_disagreement, world)), "a refused acceptance has ended the finding")
-    leader = world.leader()
-    assert leader is not None
-    advice = [each.remedy for each in leader.sources.records.disagreements()]
-    require(any("--incarnation 2" in each for each in advice), f"no remedy begins a new incarnation: {advice}")
-    stage = stage.recover(Disaster("cluster.force", SECOND, keep_disk(stage, leader.name)))
+    require(is_fenced or older, "an empty log is not accepted, although no resource is fenced")
+    require(within(world, partial(_advice, world)), "a refused acceptance has ended the finding")
+    name, advice = max(_advice(world).items(), key=lambda each: world.node(each[0]).raft.commit_index)
+    require("--incarnation 2" in advice, f"the remedy begins no new incarnation: {advice}")
+    stage = stage.recover(Disaster("cluster.force", SECOND, keep_disk(stage, name)))
     stage.supervise()
     world.elect()
     world.run_for(WATCH_NS)

@@ -17,6 +17,7 @@ from ....runtime.sources.kept import KeptRows
 from .mutant import mutants_of
 
 _mutant = mutants_of("outbox")
+_NO_ENDINGS = (EndingKeeper.write, "in encode(endings)", "in ()")
 
 
 MUTANTS = (
@@ -41,11 +42,18 @@ MUTANTS = (
     ),
     _mutant("an older log sends commands of used lanes", step._command_due, "bool(command.lane)", "False"),
     # A restored log
-    _mutant("endings are not kept", EndingKeeper.write, "in encode(endings)", "in ()"),
+    _mutant("endings are not kept", *_NO_ENDINGS),
     _mutant("a restore does not report the rows that it lost", comparison._disagreement, "if missing ", "if False "),
     _mutant("kept rows are not entered", KeptRows._enter, "*commands.values()", ""),
     _mutant("kept rows count as never sent", KeptRows._enter, "await self._restoration.mark(", "len("),
-    _mutant("kept cancellations are not repeated", KeptRows.read, "reading.cancels[name] = kept", "pass"),
+    _mutant(
+        "kept cancellations are not repeated",
+        KeptRows.read,
+        "reading.cancels[name] = kept",
+        "pass",
+        None,
+        (_NO_ENDINGS,),
+    ),
     # An older database
     _mutant("a restored source is not noticed", comparison._has_gone_back, "stamp.serial < record.confirmed", "False"),
     _mutant("a row of a restored source is taken for a repeat", step._known_row_read, "if name in", "if None in"),
