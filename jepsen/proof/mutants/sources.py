@@ -70,7 +70,7 @@ MUTANTS = (
     _mutant("lost cancellations are not listed", RowCheck.run, "if self._check.went_back", "if False"),
     _mutant("the follow-ups of a lost row are not listed", losses._concerned, "change.lost is Lost.ROW", "False"),
     _mutant("the command of a lost row starts", step._command_due, "loss.status is LossStatus.OPEN", "False"),
-    _mutant("an accepted command stays held", DispatchQueue.reconsider, "min(before, EXAMINED_MAX)", "0"),
+    _mutant("an accepted command stays held", DispatchQueue.reconsider, "min(before, RECONSIDERED_MAX)", "0"),
     _mutant("an acceptance does not cancel", RepairCalls._accept, "is_row and request.cancel", "False"),
     _mutant("an abandoned command gets a follow-up", follow_ups._ends_unreported, "bool(command.cancel_ns)", "False"),
     _mutant("an effect that is lost without an error is overlooked", LedgerCheck.succeeded, "due = 2", "due = 0"),
