@@ -13,7 +13,7 @@ from ....outbox.state.codec import ABANDON, ENQUEUE, Abandon, decode
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import OnEndInLane
-from ....outbox.state.record import AT_REST, CommandRecord
+from ....outbox.state.record import CommandRecord
 from ....outbox.state.state import FollowUp
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.invariants import Summary
@@ -91,7 +91,8 @@ class OneFollowUp(Property):
             on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
             if on_end is None or operation.state is state or operation.state not in on_end.states:
                 continue
-            if [row.state for row in operation.history if row.state in AT_REST][-2:] == 2 * [CommandState.SUCCEEDED]:
+            reported = [row.state for row in operation.history if row.state in on_end.states]
+            if reported[-2:] == 2 * [CommandState.SUCCEEDED]:
                 continue  # The success of a redone command was reported the first time.
             if operation.cancel_ns and machine.losses.status(Lost.ROW, operation.operation_id) is LossStatus.ABANDONED:
                 continue

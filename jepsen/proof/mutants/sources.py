@@ -67,7 +67,7 @@ MUTANTS = (
     _mutant("a row that has come back needs an operator", comparison._disagreement, " and not is_named", ""),
     _mutant("a new row is taken for the lost one with its number", Receipt.is_for, "abs_tol=1e-6", "abs_tol=1e6"),
     _mutant("the first lost rows are overlooked", RowCheck._taken, "serial >= check.serial", "serial > check.serial"),
-    _mutant("lost cancellations are not listed", RowCheck.run, "if self._check.went_back", "if False"),
+    _mutant("lost cancellations are not listed", RowCheck.run, "name in waiting", "True"),
     _mutant("the follow-ups of a lost row are not listed", losses._concerned, "change.lost is Lost.ROW", "False"),
     _mutant("the command of a lost row starts", step._command_due, "loss.status is LossStatus.OPEN", "False"),
     _mutant("an accepted command stays held", DispatchQueue.reconsider, "min(before, RECONSIDERED_MAX)", "0"),

@@ -85,9 +85,9 @@ def test_naked_attempt_repeated_or_after_success_is_found() -> None:
 def test_effect_undone_by_restore_may_repeat() -> None:
     with scene() as it:
         resource = it.world.resources["ledger"]
-        backup = resource.backup()
+        backup, kept = resource.backup(), it.call()
         it.submit("undone")
-        undone, kept = it.call(), resource.calls[1]
+        undone = it.call()
         resource.restore(backup)
         it.tell(EffectOnce, attempted(undone))
         assert kept.attempts[0].operation_id == "first at ledger"
@@ -282,6 +282,6 @@ def test_properties_accept_previously_used_resource() -> None:
         assert calls[-1].token.term > 3
         for kind in (TokenOrder, EffectOnce, OutcomeRecorded, LaneOrder, FirstResult, MarkDurable, StaleMeansHigher):
             it.of(kind).finished()
-        it.submit("in this life", lane="lane")
+        it.submit("in this life")  # A command with a lane would wait, because another log has used this fence.
         with it.breaks(EffectOnce, "'first at ledger' .*, and before in call 0"):
             it.tell(EffectOnce, attempted(it.call(), operation_id="first at ledger"))
