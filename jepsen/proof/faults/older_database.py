@@ -74,6 +74,8 @@ class OlderDatabase:
         self._backups = database.backup(), self._resource.backup()
         self._is_named = False
         """Whether the cluster certainly has a receipt for every row that it took since the backup."""
+        self._staying: set[str] = set()
+        """The rows that have come back, and that must stay in the table because their effects are lost."""
 
     def _orders(self, count: int, due_s: int = 0) -> list[str]:
         names = [f"order-{len(self._world.submitted) + place}" for place in range(count)]
@@ -124,6 +126,8 @@ class OlderDatabase:
         self._database.server += breaks_connections
         if self._has_effects:
             self._resource.restore(self._backups[1])
+        if self._is_named and nodes == "running":
+            self._staying = {name for what, name in self._lost() if what == Lost.EFFECT} & self._database.commands()
         if RECURRING in self._database.lost_rows:
             insert(self._stage, RECURRING)
         self._orders(self._random.choice((0, 3)))
@@ -170,7 +174,8 @@ class OlderDatabase:
         if self._random.random() < 0.5:
             restart(self._world)
             self._require_list()
-        lost = self._lost()
+        lost, deleted = self._lost(), self._staying - self._database.commands()
+        require(not deleted, f"these rows were deleted as repeats although their effects are lost: {sorted(deleted)}")
         for name, code in self._database.refused().items() if self._is_named else ():
             cause = (Lost.EFFECT if code == EFFECT_LOST else Lost.ROW, name)
             require(cause in lost, f"the row of {name!r} has merely come back, and is refused with {code}")

@@ -58,9 +58,7 @@ MUTANTS = (
         "queue.wake(cluster_now, self._context.gate.cleared_ns)",
         "queue.wake(cluster_now)",
     ),
-    _mutant(
-        "cancellations wait behind other rows", Relay._deliver, "if more or self._search_all:", "if self._search_all:"
-    ),
+    _mutant("cancellations wait behind other rows", Relay._deliver, "if more or again:", "if again:"),
     _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"),
     _mutant("a cancelled command expires", Deadlines.pump, "not_before_ns > cleared_ns", "index < 0"),
     _mutant(

@@ -174,7 +174,7 @@ RARE = {
     "an accepted command stays held": _OLDER_SOURCE,
     "an acceptance does not cancel": _OLDER_SOURCE,
     "an abandoned command gets a follow-up": _OLDER_SOURCE,
-    "a lost connection starts no check of the ledgers": _features("source.restore", 1, level=6, think_ms=500_000),
+    "a lost connection starts no check of the ledgers": _OLDER_SOURCE,
     "the effect of a lost row is redone": _OLDER_SOURCE,
     "a lane is redone out of order": _OLDER_SOURCE,
     "a redone success is reported again": _OLDER_SOURCE,
