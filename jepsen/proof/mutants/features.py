@@ -50,7 +50,7 @@ MUTANTS = (
         "scheduled rows that find no room keep out due ones",
         Window.hold,
         "self._deferred[resource] = min(horizon_ns, self._deferred.get(resource, horizon_ns))",
-        "self.paused[resource] = -1, reason",
+        "self.paused[resource] = Pause(-1, reason, resource)",
     ),
     _mutant(
         "a scheduled command does not wait for the read of cancellations",
