@@ -75,6 +75,8 @@ class Storm:
     pending: int
     seconds: int
     arrivals: dict[str, list[Arrival]] = field(default_factory=dict)
+    look_ups: dict[str, list[int]] = field(default_factory=dict)
+    """How many successes each look-up in an endpoint's ledger asked about. No retry policy governs these reads."""
     failovers: list[tuple[int, str]] = field(default_factory=list)
     operations: Mapping[str, CommandRecord] = field(default_factory=dict)
     """The final state, by operation id."""
@@ -189,7 +191,10 @@ def _watch(world: World, name: str, seen: Storm, began_ns: int) -> None:
     arrive, arrivals = outside.arrive, seen.arrivals.setdefault(name, [])
 
     def counted(request: Request) -> None:
-        arrivals.append(Arrival(world.now_ns - began_ns, request.kind, request.node))
+        if request.kind == "look-up":
+            seen.look_ups.setdefault(name, []).append(len(request.successes))
+        else:
+            arrivals.append(Arrival(world.now_ns - began_ns, request.kind, request.node))
         arrive(request)
 
     # Count calls in ``arrive``, which every call passes through whatever its outcome.

@@ -21,6 +21,7 @@ from fencepost.jepsen.rigs.report.storm import (
     storm,
 )
 from fencepost.outbox.dispatch.choosing.breaker import Breakers
+from fencepost.outbox.dispatch.ledger_check import PAGE
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.record import CommandRecord
 
@@ -59,6 +60,9 @@ def without_breakers(monkeypatch: pytest.MonkeyPatch) -> None:
 def check(seen: Storm) -> None:
     assert len(seen.failovers) == FAILOVERS
     assert too_many(seen) == {}
+    # A leader looks up the latest successes, and not all of them. An endpoint without any is asked once for each claim.
+    assert sum(max(asked, 1) for asked in seen.look_ups[LIVE]) <= (FAILOVERS + 1) * 2 * PAGE
+    assert len(seen.look_ups[DEAD]) <= sum(arrival.kind == "claim" for arrival in seen.arrivals[DEAD])
     # Bad endpoints do not delay the healthy one, which finishes before the second failover.
     assert {operation.state for operation in of(seen, LIVE)} == {CommandState.SUCCEEDED}
     assert max(arrival.time_ns for arrival in seen.arrivals[LIVE] if arrival.kind == "execute") < APART_S * 10**9
