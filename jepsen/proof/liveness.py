@@ -136,8 +136,7 @@ class Liveness:
                 else:
                     self._redo = self._operator.call("cluster.redo", at=leader.name, once=True, resource=name)
             return f"resource {name} lacks effects"
-        missing = missing_effects(self._world, leader.machine, leader.applier)
-        unnamed = set(missing).difference(leader.machine.losses.by_id[Lost.EFFECT])
+        unnamed = set(missing_effects(self._world, leader.machine)).difference(leader.machine.losses.by_id[Lost.EFFECT])
         # A resource that has gone back is noticed only once it is used.
         return f"these lost effects are not named: {sorted(unnamed)}" if unnamed and self._used_all else ""
 

@@ -14,7 +14,6 @@ from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.machine import OutboxMachine
 from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....raft.core.entry import Entry
-from ....raft.node.apply.machines import Applier
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
 from ..observed import ObservedNode
@@ -31,16 +30,13 @@ def row_of(machine: OutboxMachine, operation_id: str) -> str:
     return (origin_of(command) if command else None) or operation_id
 
 
-def missing_effects(world: World, machine: OutboxMachine, applier: Applier) -> Iterator[str]:
-    """The commands that a fenced resource has executed for this incarnation, and whose effects it lacks."""
+def missing_effects(world: World, machine: OutboxMachine) -> Iterator[str]:
+    """The commands that a fenced resource has executed for this incarnation, and whose effects it no longer has."""
     for resource in world.resources.values() if machine.level >= RECEIPTS_LEVEL else ():
         for name in sorted(resource.lost_effects) if resource.spec.guarantee is Guarantee.FENCED else ():
             command = machine.commands.get(name)
             if command is None or command.state is not CommandState.SUCCEEDED or is_resolved_by_operator(command):
                 continue
-            predates_upgrade = command.history[-1].index < applier.cluster.state.level_index
-            if predates_upgrade and name not in machine.losses.by_id[Lost.EFFECT]:
-                continue  # The log may not know that the resource had a ledger then.
             if command.token and command.token.incarnation == world.incarnation and not resource.holds(name):
                 yield name
 
@@ -66,9 +62,9 @@ class TrueLosses(Property):
         return row_of(machine, name) in world.database.lost_rows
 
     def finished(self) -> None:
-        replay = self.ledger.reference.at_end()
-        for name in missing_effects(self.ledger.world, replay.machine, replay.applier):
-            if replay.machine.losses.status(Lost.EFFECT, name) is not LossStatus.ACCEPTED:
+        machine = self.ledger.reference.at_end().machine
+        for name in missing_effects(self.ledger.world, machine):
+            if machine.losses.status(Lost.EFFECT, name) is not LossStatus.ACCEPTED:
                 raise self.broken(f"the effect of {name!r} is lost, and was neither redone nor given up")
 
 

@@ -136,9 +136,8 @@ class OlderDatabase:
 
     def _lost(self) -> set[Loss]:
         """What the database and the resources lack of the commands that the committed log remembers."""
-        replay = self._ledger.reference.at_end()
-        machine, database = replay.machine, self._database
-        lost: set[Loss] = {(Lost.EFFECT, name) for name in missing_effects(self._world, machine, replay.applier)}
+        machine, database = self._ledger.reference.at_end().machine, self._database
+        lost: set[Loss] = {(Lost.EFFECT, name) for name in missing_effects(self._world, machine)}
         for name in (*machine.commands, *machine.follow_ups) if machine.level >= RECEIPTS_LEVEL else ():
             if (command := machine.commands.get(row := row_of(machine, name))) is None:
                 continue
