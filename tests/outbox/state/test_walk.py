@@ -7,7 +7,7 @@ same log.
 from __future__ import annotations
 
 import random
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import pytest
 
@@ -17,7 +17,7 @@ from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.transitions import ARROWS
 
 from .steps import view
-from .walk_helpers import STEPS, Walk
+from .walk_helpers import STEPS, RepairWalk, Walk
 
 pytestmark = pytest.mark.slow
 
@@ -43,8 +43,7 @@ def test_random_logs_reach_every_state_and_transition() -> None:
     """If the random logs missed a state or a transition, some rules would go untested."""
     states: set[str] = set()
     transitions: set[tuple[str, str]] = set()
-    for seed in range(120):
-        walk = new_walk(seed)
+    for walk in chain(map(RepairWalk, range(5)), map(new_walk, range(120))):
         for number in range(STEPS):
             walk.step(checked=False)
             if number % 10:
@@ -93,3 +92,19 @@ def test_a_snapshot_at_any_index_continues_to_the_same_state(seed: int) -> None:
     assert restored.elections == walk.machine.elections
     assert restored.activations == walk.machine.activations
     assert restored.state_hash() == walk.machine.state_hash()
+
+
+@pytest.mark.parametrize("seed", SEEDS[:8])
+def test_losses_and_repairs_keep_the_invariants_and_survive_snapshots(seed):
+    walk, replica = RepairWalk(seed), OutboxMachine()
+    for _ in range(40):
+        replica.restore(walk.machine.snapshot())
+        for _ in range(15):
+            walk.step(checked=False)
+            replica.apply(walk.entries[-1])
+        check(walk.machine)
+        assert (replica.state_hash(), replica.state_digest()) == (
+            walk.machine.state_hash(),
+            walk.machine.state_digest(),
+        )
+    assert replica.losses.by_number

@@ -6,17 +6,22 @@ import random
 
 from fencepost.base.token import FencingToken
 from fencepost.outbox.state.codec import (
+    Abandon,
     Activation,
     Cancel,
     Command,
+    Definitions,
     Discard,
     Dispatch,
     DispatchRow,
     Election,
+    Enqueue,
     Expiry,
+    Losses,
     OutboxEntry,
     Outcome,
     OutcomeRow,
+    Redo,
     Redrive,
     Resolve,
     Retention,
@@ -25,10 +30,13 @@ from fencepost.outbox.state.codec import (
     Tick,
     Uncertain,
     encode,
+    with_receipt,
 )
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.invariants import check
+from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.on_end import OnEnd
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
 
@@ -65,13 +73,16 @@ class Walk:
             self.late.append(entry)
         self.index += chance.choice([1, 1, 1, 2])
         self.time_ns += chance.choice([0, 1, 1000])
-        logged = Entry(self.index, self.term, EntryKind.OUTBOX, self.time_ns, encode(entry))
+        logged = Entry(self.index, self.term, EntryKind.OUTBOX, self.time_ns, self.encoded(entry))
         before = view(self.machine) if checked else None
         self.machine.apply(logged)
         self.entries.append(logged)
         if before is not None:
             check(self.machine)
             check_step(before, view(self.machine))
+
+    def encoded(self, entry: OutboxEntry) -> bytes:
+        return encode(entry)
 
     def made(self) -> OutboxEntry:
         chance = self.random
@@ -143,3 +154,31 @@ class Walk:
             return OutcomeRow(index, attempt, verdict, b"done", "", 0)
         waits = verdict in (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED) and self.random.random() < 0.5
         return OutcomeRow(index, attempt, verdict, b"", "why", self.time_ns + 50 if waits else 0)
+
+
+class RepairWalk(Walk):
+    """A walk at feature level 6, in which commands also have receipts and follow-ups, and are lost and repaired."""
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.machine.level_raised(6, 0)
+
+    def encoded(self, entry):
+        is_row = isinstance(entry, Command) and self.random.random() < 0.5
+        return with_receipt(encode(entry), self.random.randbytes(28), 1000) if is_row else encode(entry)
+
+    def made(self):
+        chance, machine = self.random, self.machine
+        if chance.random() < 0.7:
+            return super().made()
+        ids = chance.choices([*machine.commands, *machine.follow_ups, "nobody"], k=4)
+        status = chance.choice([LossStatus.OPEN, LossStatus.OPEN, LossStatus.ACCEPTED, LossStatus.FOUND])
+        return chance.choice(
+            [
+                Definitions(1, [("bank", "credit", OnEnd("ledger", "credit"))]),
+                Enqueue(),
+                *(Losses(lost, "shop", status, ids) for lost in Lost),
+                Abandon("ledger", FencingToken(1, self.term), ids, ""),
+                Redo(chance.choice([*machine.losses.by_id[Lost.EFFECT], ids[0]]), "", ""),
+            ]
+        )
