@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import astuple
@@ -125,11 +125,10 @@ class RecordOfRow(RecordWithMetadata):
 
 def attach_metadata(command: CommandRecord, metadata: Mapping[str, str], receipt: bytes = b"") -> CommandRecord:
     """A copy of a command with this metadata and receipt. Call this before adding the command to the state."""
-    if receipt:
-        return RecordOfRow(*astuple(command), metadata=dict(metadata), receipt=receipt)  # type: ignore[misc]  # below
-    if not metadata:
+    if not (metadata or receipt):
         return command
-    return RecordWithMetadata(*astuple(command), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
+    fields: tuple[Any, ...] = (*astuple(command), dict(metadata), receipt)
+    return RecordOfRow(*fields) if receipt else RecordWithMetadata(*fields[:-1])
 
 
 def as_stored(command: RecordOfRow) -> CommandRecord:

@@ -168,7 +168,7 @@ class EndingKeeper:
 
 
 def _has_changed(command: CommandRecord, since_ns: int) -> bool:
-    """Whether the command has got or lost an ending since this time, or has changed while it was to be cancelled."""
+    """Whether the command was given up or redriven since this time, or has changed under a request to cancel it."""
     rows = command.rows
     if command.cancel_ns:
         return max(command.cancel_ns, rows[-1].time_ns) >= since_ns

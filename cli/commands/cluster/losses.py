@@ -11,6 +11,7 @@ from ....api.losses import LISTED_MAX, AcceptLoss, ListLosses, LostCommand, Redo
 from ....api.method import to_wire
 from ....api.status import GetStatus
 from ....base.values import suggested
+from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....raft.core.level import LevelTooLow
 from ....transport.client.api import Client
 from ...app import Session, subcommand
@@ -19,7 +20,6 @@ from ..completers import resource_names
 
 TABLE_ROWS = 100
 """The default length of a table. The other formats are complete by default, because programs act on them."""
-CANCEL_LEVEL = 6
 
 _note_option = click.option("--note", default="", help="The reason, for the log and the audit.")
 
@@ -122,9 +122,9 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
 def accept(session: Session, name: str, cancel: bool, note: str) -> None:
     # An older leader would ignore "cancel" and run the commands. The cluster's level rules such a leader out, even if
     # leadership moves between the two requests.
-    if cancel and session.ask(GetStatus()).feature_level < CANCEL_LEVEL:
+    if cancel and session.ask(GetStatus()).feature_level < RECEIPTS_LEVEL:
         raise LevelTooLow(
-            f"--cancel needs feature level {CANCEL_LEVEL}, below which the cluster cannot name its lost rows",
+            f"--cancel needs feature level {RECEIPTS_LEVEL}, below which the cluster cannot name its lost rows",
             next_step="cancel the commands with 'fencepost command cancel ID', then accept without --cancel",
         )
     body = session.ask(AcceptLoss(name, note, cancel=cancel))
