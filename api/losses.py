@@ -21,7 +21,8 @@ class LostCommand(Struct):
 
     The follow-up of a command whose row is lost is listed like that command, which `follows` names. `held` says that
     the command is unfinished and waits for an operator. `row_lost` also appears with a lost effect, which is then not
-    executed again unless it is named.
+    executed again unless it is named. `may_have_been_applied` says that an attempt has no known outcome, so that
+    even a `committed` command may have taken effect.
     """
 
     id: str
@@ -35,6 +36,7 @@ class LostCommand(Struct):
     row_lost: bool
     held: bool
     accepted: bool
+    may_have_been_applied: bool
 
 
 class LossPage(QueryReply):
@@ -69,13 +71,14 @@ class Accepted(Struct):
     """`forgotten` lists the sources that are no longer defined, and no longer missed.
 
     `unfinished` counts the held commands that now run or are cancelled, and `commands` has the first 1,000 of their
-    ids.
+    ids. `too_late` lists those of `commands` that may have been applied before they could be cancelled.
     """
 
     accepted: list[DisagreementStatus]
     forgotten: list[str]
     unfinished: int = 0
     commands: list[str] = []
+    too_late: list[str] = []
 
 
 @change("cluster.accept", idempotent=True, while_halted=True)

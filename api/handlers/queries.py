@@ -239,7 +239,7 @@ class NodeQueries:
             metadata=dict(command.metadata),
             deadline_ns=command.deadline_ns or None,
             next_try_ns=command.next_try_ns or None,
-            may_have_been_applied=self._may_have_been_applied(command),
+            may_have_been_applied=self.may_have_been_applied(command),
             redrivable=(command.state is CommandState.DEAD or may_be_revived(command, self.machine.level))
             and not overtaken_by(self.machine, command),
             waiting_reason="" if command.state in TERMINAL else self.waiting_reason(command),
@@ -285,7 +285,7 @@ class NodeQueries:
     def _is_scheduled(self, command: CommandRecord) -> bool:
         return command.state not in TERMINAL and self.now_ns() < command.not_before_ns < NEVER_NS
 
-    def _may_have_been_applied(self, command: CommandRecord) -> bool:
+    def may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.incarnation, term, self.loop.cluster_time_ns())
         doubt = may_have_been_applied(self.machine, command, term, start)

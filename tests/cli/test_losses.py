@@ -23,7 +23,7 @@ from .nodes import LEDGER, Cluster
 from .running import run
 
 ROW = {"lost": "row", "name": "shop", "resource": "bank", "effect": "pay", "lane": "a", "state": "committed"}
-ROW |= {"follows": None, "row_lost": True, "held": True, "accepted": False}
+ROW |= {"follows": None, "row_lost": True, "held": True, "accepted": False, "may_have_been_applied": True}
 IDS = [f"pay-{number}" for number in range(TABLE_ROWS + 5)]
 
 
@@ -50,7 +50,7 @@ def test_programs_get_every_loss(cluster: Cluster) -> None:
     body = json.loads(cli(cluster, "losses", "-o", "json").stdout)
     assert ([row["id"] for row in body["items"]], body["next_after"]) == (IDS, None)
     first = cli(cluster, "losses", "-o", "tsv").stdout.splitlines()[1]
-    assert first == "pay-0\trow\tshop\tbank\tpay\ta\tcommitted\t\ttrue\ttrue\tfalse"
+    assert first == "pay-0\trow\tshop\tbank\tpay\ta\tcommitted\t\ttrue\ttrue\tfalse\ttrue"
 
 
 def test_shortened_list_says_how_to_continue(cluster: Cluster) -> None:
@@ -58,7 +58,7 @@ def test_shortened_list_says_how_to_continue(cluster: Cluster) -> None:
     _, *first, more = cli(cluster, "losses").stdout.splitlines()
     _, *rest = cli(cluster, "losses", *more.split()[1:]).stdout.splitlines()
     assert (len(first), [line.split()[0] for line in first + rest]) == (TABLE_ROWS, IDS)
-    assert first[0].endswith("committed  held")
+    assert first[0].endswith("committed  held, may have been applied")
     assert "more: --after 3" in cli(cluster, "losses", "-n", "2", "-o", "jsonl").stderr
 
 
@@ -79,6 +79,14 @@ def test_accept_prints_the_unfinished_commands(cluster: Cluster, options: tuple[
     cluster.tap.rewrite["cluster.accept"] = lambda reply: reply | {"unfinished": 1, "commands": ["a"]}
     assert cli(cluster, "accept", *options).stdout == line
     assert [each.get("cancel", False) for each in cluster.tap.sent("cluster.accept")] == [bool(options)]
+
+
+def test_command_that_may_have_been_applied_is_not_called_cancelled(cluster: Cluster) -> None:
+    cluster.tap.rewrite["status"] = lambda status: status | {"feature_level": 6}
+    ended = {"unfinished": 3, "commands": ["a", "b"], "too_late": ["b"]}
+    cluster.tap.rewrite["cluster.accept"] = lambda reply: reply | ended
+    lines = cli(cluster, "accept", "--cancel").stdout.splitlines()
+    assert lines == ["not tried again, but may have been applied: b", "cancelled: a", "and 1 more"]
 
 
 def test_cancel_is_not_sent_to_a_leader_that_might_ignore_it(cluster: Cluster) -> None:

@@ -78,6 +78,7 @@ def _columns(render: Renderer) -> Columns:
 def _note(row: LostCommand) -> str:
     notes = {
         "held": row.held,
+        "may have been applied": row.may_have_been_applied,
         f"follow-up of {row.follows}": row.follows,
         "its row is lost too": row.row_lost and row.lost != "row",
         "accepted": row.accepted,
@@ -130,7 +131,9 @@ def accept(session: Session, name: str, cancel: bool, note: str) -> None:
     body = session.ask(AcceptLoss(name, note, cancel=cancel))
     lines = [f"accepted: {each.message}" for each in body.accepted]
     lines += [f"accepted: source {each!r} is no longer defined" for each in body.forgotten]
-    lines += _id_lines("cancelled" if cancel else "runs", body.commands, body.unfinished)
+    lines += [f"not tried again, but may have been applied: {each}" for each in body.too_late]
+    others = [each for each in body.commands if each not in body.too_late]
+    lines += _id_lines("cancelled" if cancel else "runs", others, body.unfinished - len(body.too_late))
     session.render.show_text("ClusterAccept", to_wire(body), lines or ["there is nothing to accept"])
 
 

@@ -161,6 +161,10 @@ class OlderDatabase:
             if listed == lost:
                 break
         require(listed == lost, f"the list of losses lacks {sorted(lost - listed)}, and adds {sorted(listed - lost)}")
+        for row in self._listed():
+            if row["held"] and not row["may_have_been_applied"]:
+                is_applied = self._world.resources[row["resource"]].holds(row["id"])
+                require(not is_applied, f"{row['id']!r} is listed as {row['state']}, but took effect")
         causes = {each.cause for each in self._world.elect().health.findings()}
         lacks_effects = any(what == Lost.EFFECT for what, _ in lost)
         require(("lost-effects" in causes) == lacks_effects, f"health has {causes}, and lost are {sorted(lost)}")

@@ -86,6 +86,7 @@ class Judge:
                     each["lost"],
                     each["state"],
                     each["held"],
+                    each["may_have_been_applied"],
                 )
                 for each in self._form.lines("cluster", "losses")
             ]

@@ -18,6 +18,7 @@ class Listed(NamedTuple):
     lost: str
     state: str
     held: bool = False
+    may_have_been_applied: bool = False
 
 
 class Loss:
@@ -53,8 +54,8 @@ class Loss:
         possible = self.rows | {Work(effect, ticket) for ticket in self.orders for effect in _FOLLOW_UPS}
         certain = (self.rows - undeleted) | (possible & (provided | self.effects))
         yield from _differences(listed, "row", certain, possible)
-        for work, lost, state, _ in listed:
-            is_known = lost == "row" and work.effect in ("charge", "mail") and state not in _UNANSWERED
+        for work, lost, state, _, may_have_been_applied in listed:
+            is_known = lost == "row" and work.effect in ("charge", "mail") and not may_have_been_applied
             if is_known and (state == "succeeded") != (work in provided):
                 yield f"{work} is listed as {state}, but took {'effect' if work in provided else 'no effect'}"
 
@@ -70,7 +71,7 @@ class Loss:
 
 def begun(listed: list[Listed], applied: set[Work]) -> set[Work]:
     """The commands whose rows are lost and that could no longer be held. No other such command may take effect."""
-    return {work for work, lost, state, _ in listed if lost == "row" and (work in applied or state in _UNANSWERED)}
+    return {work for work, lost, state, *_ in listed if lost == "row" and (work in applied or state in _UNANSWERED)}
 
 
 def _differences(listed: list[Listed], lost: str, certain: set[Work], possible: set[Work]) -> Iterator[str]:

@@ -37,7 +37,8 @@ const list = (rows) => table(rows, {
   "Id.wide": (row) => [commandLink(row.id), row.follows && h("small", "Follow-up of ", commandLink(row.follows))],
   Lost: (row) => [row.lost, row.row_lost && row.lost !== "row" && " and row", row.accepted && h("small", "accepted")],
   From: (row) => row.name,
-  State: (row) => [stateBadge(row), row.held && h("small", "held")],
+  State: (row) => [stateBadge(row), row.held && h("small", "held"),
+    row.may_have_been_applied && h("small", "may have been applied")],
   "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
   Lane: (row) => code(row.lane),
 });

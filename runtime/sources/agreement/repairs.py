@@ -28,6 +28,7 @@ from ....base.values import suggested
 from ....outbox.dispatch.proposing import propose
 from ....outbox.dispatch.sources import Leadership
 from ....outbox.state.codec import Abandon, Losses, OutboxEntry, Redo, check_note
+from ....outbox.state.command_state import CommandState
 from ....outbox.state.follow_ups import find_command, has_newer_ending, origin_of
 from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
@@ -48,13 +49,18 @@ EXAMINED_MAX = 10_000
 
 class RepairCalls:
     def __init__(
-        self, records: CounterpartStore, require_leader: Callable[[], None], uncompared: Callable[[], list[str]]
+        self,
+        records: CounterpartStore,
+        require_leader: Callable[[], None],
+        uncompared: Callable[[], list[str]],
+        may_have_been_applied: Callable[[CommandRecord], bool],
     ) -> None:
         """``uncompared`` lists the sources that may have lost rows which are not recorded yet."""
         self._records = records
         self._machine = records.machine
         self._require_leader = require_leader
         self._uncompared = uncompared
+        self._may_have_been_applied = may_have_been_applied
 
     @serves(ListLosses)
     def losses(self, request: ListLosses) -> LossPage:
@@ -70,19 +76,18 @@ class RepairCalls:
     def _listed(self, loss: CommandLoss) -> LostCommand:
         command, row = self._command(loss), self._machine.losses.status(Lost.ROW, loss.operation_id)
         return LostCommand(
-            *(
-                loss.operation_id,
-                loss.lost.value,
-                loss.name,
-                command.resource,
-                command.effect,
-                command.lane,
-                command.state,
-            ),
+            id=loss.operation_id,
+            lost=loss.lost.value,
+            name=loss.name,
+            resource=command.resource,
+            effect=command.effect,
+            lane=command.lane,
+            state=command.state,
             follows=origin_of(command),
             row_lost=row is not None,
             held=row is LossStatus.OPEN and command.state not in TERMINAL,
             accepted=loss.status is not LossStatus.OPEN,
+            may_have_been_applied=command.state is not CommandState.SUCCEEDED and self._may_have_been_applied(command),
         )
 
     @serves(AcceptLoss)
@@ -117,11 +122,13 @@ class RepairCalls:
         table = self._machine.losses
         for losses in self._open(request.name):
             accepted, abandoned = defaultdict[tuple[Lost, str], list[str]](list), defaultdict[str, list[str]](list)
+            first = len(body.commands)
             for loss in losses:
                 command, name, is_row = self._command(loss), loss.operation_id, loss.lost is Lost.ROW
-                (abandoned[command.resource] if is_row and request.cancel else accepted[loss.lost, loss.name]).append(
-                    name
-                )
+                if is_row and request.cancel:
+                    abandoned[command.resource].append(name)
+                else:
+                    accepted[loss.lost, loss.name].append(name)
                 if is_row and table.status(Lost.EFFECT, name) is LossStatus.OPEN:
                     accepted[Lost.EFFECT, command.resource].append(name)
                 if is_row and command.state not in TERMINAL:
@@ -133,7 +140,14 @@ class RepairCalls:
                 *(Losses(lost, name, LossStatus.ACCEPTED, ids) for (lost, name), ids in accepted.items()),
                 *(Abandon(resource, tenure.token, ids, request.note) for resource, ids in abandoned.items()),
             ]
+            if request.cancel:
+                body.too_late += filter(self._may_have_taken_effect, body.commands[first:])
         return body
+
+    def _may_have_taken_effect(self, name: str) -> bool:
+        if (command := find_command(self._machine, name)) is None:
+            return False  # It was a follow-up that had not been submitted yet.
+        return command.state is CommandState.SUCCEEDED or self._may_have_been_applied(command)
 
     @serves(RedoEffects)
     def redo(self, request: RedoEffects, reply: Reply[Redone]) -> None:

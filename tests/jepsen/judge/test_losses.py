@@ -27,7 +27,7 @@ RIGHT = [
     Listed(Work("mail", 3), "row", "committed", held=True),
     Listed(Work("book", 3), "row", "succeeded"),
     Listed(Work("book", 3), "effect", "succeeded"),
-    Listed(Work("charge", 4), "row", "dispatched", held=True),
+    Listed(Work("charge", 4), "row", "dispatched", held=True, may_have_been_applied=True),
     Listed(Work("renew", 1), "effect", "succeeded"),
     Listed(Work("renew", 2), "row", "committed", held=True),
 ]

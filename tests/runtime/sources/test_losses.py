@@ -76,6 +76,22 @@ def test_row_is_missed_although_no_stamp_was_lost_with_it(shop):
     assert (shop.losses(), state(shop, "gone")) == ([("row", "gone")], "committed")
 
 
+@pytest.mark.parametrize(("resource", "listed_state"), [("cards", "committed"), ("mail", "in-doubt")])
+def test_lost_row_whose_attempt_has_no_outcome_is_not_shown_as_unapplied(shop, resource, listed_state):
+    saved = shop.save_database()
+    shop.order("begun", resource)
+    shop.order("waiting", resource, in_s=100)
+    shop.run_until(lambda: shop.executions()["begun"])
+    shop.kill("n1")
+    shop.put_database(saved)
+    shop.work()
+    listed = shop.call("cluster.losses").value["commands"]
+    shown = {each["id"]: (each["state"], each["may_have_been_applied"]) for each in listed}
+    assert shown == {"begun": (listed_state, True), "waiting": ("committed", False)}
+    assert shop.call("cluster.accept", cancel=True).value["too_late"] == ["begun"]
+    assert (state(shop, "begun"), state(shop, "waiting")) == ("in-doubt", "cancelled")
+
+
 def test_lost_cancellation_is_listed_and_one_that_came_back_is_not(shop):
     for name in ("early", "back", "gone"):
         shop.order(name, lane="", in_s=100)

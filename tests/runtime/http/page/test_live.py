@@ -234,7 +234,7 @@ async def test_losses_are_paged_past_an_empty_page_and_fit_a_phone(page, site):
         cursor = re.search(r"cursor=(\d+)", route.request.url)
         start, end, following = {None: (0, 0, "1"), "1": (0, 50, "2"), "2": (50, 51, None)}[cursor and cursor[1]]
         row = {"lost": "row", "name": "shop", "resource": "mail", "effect": "send", "state": "committed", "held": True}
-        rows = [row | {"id": f"{MARKUP}-{number}"} for number in range(start, end)]
+        rows = [row | {"id": f"{MARKUP}-{number}", "may_have_been_applied": True} for number in range(start, end)]
         await route.fulfill(json={"commands": rows, "next_cursor": following})
 
     await page.set_viewport_size({"width": 360, "height": 700})
@@ -244,6 +244,7 @@ async def test_losses_are_paged_past_an_empty_page_and_fit_a_phone(page, site):
     await expect(page.locator("tbody tr")).to_have_count(50)
     await page.get_by_role("link", name="Next").click()
     await expect(page.locator("tbody tr")).to_contain_text([f"{MARKUP}-50"])
+    await expect(page.locator("tbody tr")).to_contain_text("may have been applied")
     assert await page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
