@@ -21,7 +21,7 @@ class LossList(QueryReply):
 
 class LossQuery(ReadQuery, frozen=True):
     name: Annotated[str, Meta(description="Only what this source or resource has lost.")] = ""
-    lost: Literal["row", "cancellation", "effect"] | None = None
+    lost: Literal["", "row", "cancellation", "effect"] = ""
     accepted: Annotated[bool, Meta(description="Also list the losses that were accepted.")] = False
     limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 100
     cursor: Cursor | None = None

@@ -66,8 +66,11 @@ def scrape(node: WiredNode) -> tuple[bytes, str]:
 
 
 def _findings(out: _Scrape, node: WiredNode) -> None:
-    # A series that is 0 lets a dashboard tell "no stall" from "no data".
-    counts = Counter({("resource", each.name, "stalled", "degraded"): 0 for each in node.effects.sessions()})
+    # A series that is 0 lets a dashboard tell "no finding" from "no data". These are the causes that alerts name.
+    counts = Counter[tuple[str, str, str, str]]()
+    for session in node.effects.sessions():
+        for cause, severity in (("stalled", "degraded"), ("disagreement", "degraded"), ("lost-effects", "attention")):
+            counts["resource", session.name, cause, severity] = 0
     for each in node.health.findings() if node.effects.token else ():
         name = ELSEWHERE if each.subject == "resource" and not node.effects.has_resource(each.name) else each.name
         counts[each.subject, name, each.cause, each.severity.value] += 1

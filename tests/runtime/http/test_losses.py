@@ -6,6 +6,8 @@ from contextlib import closing
 from ...waiting import eventually_async
 from .world import problem, single_node, submit
 
+METRIC = 'fencepost_findings{cause="lost-effects",name="ledger",severity="attention",subject="resource"}'
+
 
 async def test_lost_effects_are_paged_and_filtered(tmp_path):
     async with single_node(tmp_path) as http, http.cluster.client() as client:
@@ -28,7 +30,10 @@ async def test_lost_effects_are_paged_and_filtered(tmp_path):
         rest, end = await page(cursor=cursor)
         assert (len(first), sorted(first + rest), end) == (2, ["a", "b", "c"], None)
         assert await page(lost="row") == ([], None)
+        assert f"{METRIC} 1" in (await http.get("/metrics")).text
         await client.call("cluster.accept", {})
+        assert f"{METRIC} 0" in (await http.get("/metrics")).text
         assert [len((await page(accepted=each))[0]) for each in (False, True)] == [0, 3]
         assert problem(await http.get("/v1/losses?name=legder")) == (404, "NOT_FOUND")
-        assert (await http.get("/v1/losses?limit=1001")).status_code == 400
+        for invalid in ("limit=1001", "lost=null"):
+            assert (await http.get(f"/v1/losses?{invalid}")).status_code == 400
