@@ -102,9 +102,11 @@ class OlderDatabase:
             self._backups = database.backup(), self._resource.backup()
             self._is_named = world.elect().machine.level >= RECEIPTS_LEVEL
         if to != "idle-standby":
-            database.cancel("unwanted", in_time=False)
-            self._orders(4)
+            # If this is the first row that the standby lacks, the new row with its id gets the same number too.
+            self._orders(before := self._random.choice((0, 4)))
             insert(self._stage, RECURRING)
+            database.cancel("unwanted", in_time=False)
+            self._orders(4 - before)
             if not is_taken(world, database, RECURRING):
                 return False
         world.run_for(WATCH_NS)

@@ -161,7 +161,7 @@ RARE = {
     "an older log sends commands of used lanes": _WRONG_DISKS,
     "an older log is not noticed": _WRONG_DISKS,
     "a current log is taken for an older one": _features("clients.rows process.kill", 4, level=5),
-    "a restored source is not noticed": _OLDER_SOURCE,
+    "a restored source is not noticed": _features("source.restore", 1, level=5),
     "a row of a restored source is taken for a repeat": _OLDER_SOURCE,
     "an accepted loss frees its id": _OLDER_SOURCE,
     "a row that has come back counts as lost": _OLDER_SOURCE,
