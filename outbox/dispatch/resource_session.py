@@ -240,6 +240,7 @@ class ResourceSession:
             unread_source=context.gate.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
             restored_lane=self.dispatcher.restored.held_since(now_ns - LATELY_NS) if self.dispatcher.restored else "",
+            withheld=queue.oldest_withheld(now_ns),
             obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
         )
 

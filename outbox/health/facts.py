@@ -63,6 +63,8 @@ class DispatchFacts:
     undefined_effect: str
     restored_lane: str = ""
     """A lane that has been waiting for the queries that follow a restore."""
+    withheld: CommandRecord | None = None
+    """A due command that must not start because the log or a database has gone back in time."""
     obstacle: CommandRecord | None
     """A blocked or failing command that keeps a due command of its lane waiting."""
 

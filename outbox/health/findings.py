@@ -176,7 +176,9 @@ def _hindrances(name: str, seen: DispatchFacts) -> Iterator[Finding]:
     if lane := seen.restored_lane:
         message = f"lane {lane!r} waits until queries have shown how far it had got before the restore"
         yield found("blocked-lane", message, "wait; if the leader logs query_failed, repair the query")
-    if command := seen.obstacle:
+    if command := seen.withheld:
+        cause, message = "held", f"{_named(command)} is held, because a database or the log has gone back in time"
+    elif command := seen.obstacle:
         cause, message = "blocked-lane", f"lane {command.lane!r} waits for {_named(command)} ({command.state})"
     elif command := seen.calls.turned_away:
         cause, message = "turned-away", f"{_named(command)} waits"

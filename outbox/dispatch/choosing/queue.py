@@ -260,6 +260,12 @@ class DispatchQueue:
             heapq.heappop(self._undefined)
         return self._undefined[0][2].effect if self._undefined and self._undefined[0][0] <= now_ns else ""
 
+    def oldest_withheld(self, now_ns: int) -> CommandRecord | None:
+        """The oldest command that is due but withheld. The search is bounded."""
+        waiting = (each for each in islice(self.withheld, EXAMINED_MAX) if each.state in (_COMMITTED, _RETRY_WAIT))
+        oldest = min((each for each in waiting if due_of(each) <= now_ns), key=lambda each: each.index, default=None)
+        return oldest if oldest and self.withholds and self.withholds(oldest) else None
+
     def obstacle(self, failing_since_ns: int, now_ns: int) -> CommandRecord | None:
         """A command that keeps a due command of its lane waiting, because it is blocked or has been failing since
         ``failing_since_ns`` or longer. The search is bounded.

@@ -187,6 +187,17 @@ def test_unfinished_command_of_a_lost_row_waits_for_the_choice_also_after_a_rest
     )
 
 
+@pytest.mark.parametrize("lane", ["", "alone"])
+def test_resource_is_degraded_while_a_due_command_is_held(shop, lane):
+    lose(shop, "gone", resource="cards", lane=lane, in_s=20)
+    assert causes(shop) == [("shop", "disagreement")]
+    shop.work(20)
+    assert causes(shop) == [("cards", "held"), ("shop", "disagreement")]
+    assert shop.node("n1").effects.status()["cards"].health.state == "degraded"
+    shop.call("cluster.accept")
+    assert (causes(shop), state(shop, "gone")) == ([], "succeeded")
+
+
 def test_follow_up_of_a_call_that_outlasts_the_failover_is_held(shop):
     shop.resources["cards"].hang()
     lose(shop, "gone", resource="cards")
