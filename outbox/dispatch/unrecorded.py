@@ -23,7 +23,7 @@ from ...base.token import FencingToken
 from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities
 from ..resource import Guarantee
-from ..state.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
+from ..state.codec import NEVER_NS, Cancel, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
 from ..state.command_state import CommandState
 from ..state.earlier_levels import was_fenced
 from ..state.record import AT_REST, CommandRecord
@@ -78,6 +78,7 @@ class UnrecordedAttempts:
             for resource, group in groupby(filter(start.inherited, part) if start.term else (), _resource):
                 self._mark(inherited := list(group))
                 marked[resource] += len(inherited)
+            self._finish_cancellations(part)
             yield len(part)
         for resource, commands in marked.items():
             _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=commands)
@@ -85,6 +86,15 @@ class UnrecordedAttempts:
             self._held |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
             self.pump()
             yield len(part)
+
+    def _finish_cancellations(self, commands: list[CommandRecord]) -> None:
+        """A cancelled row is entered as a command that is never due, and the next entry cancels it. A backup may end
+        between the two, and the source has deleted the cancellation since.
+        """
+        for each in commands:
+            if each.term < self._start.term and each.not_before_ns == NEVER_NS:
+                cancel = Cancel(each.operation_id, self._token, False, "cancelled before the restore")
+                propose(self._context.node_loop, cancel)
 
     def mark_late(self, commands: list[CommandRecord]) -> None:
         """Mark those of these commands that have been due, although this incarnation has submitted them."""
@@ -139,10 +149,12 @@ class UnrecordedAttempts:
     def before_cancel(self, command: CommandRecord) -> None:
         """Make sure that a command that may have been executed is not reported as definitely cancelled.
 
-        This is needed only below feature level 3. It marks the command as possibly applied, or raises
-        :class:`LevelTooLow`.
+        This is needed while kept rows are read back, and below feature level 3. It marks the command as possibly
+        applied, or raises :class:`LevelTooLow`.
         """
         machine, token = self._context.machine, self._token
+        if self._start.may_be_read_back(machine, command):
+            self.mark_late([command])
         if machine.level >= 3:
             return
         if self._start.inherited(command) and command.deadline_ns:

@@ -59,6 +59,16 @@ class IncarnationStart(NamedTuple):
             return False
         return not any(row.token and row.token.incarnation == self.incarnation for row in command.rows)
 
+    def may_be_read_back(self, state: OutboxState, command: CommandRecord) -> bool:
+        """Whether the command may come from a row that a source has kept, and has yet to be marked.
+
+        Such a command has a not-before time in the past. All are marked before the incarnation's first activation.
+        """
+        if self.incarnation == 1 or command.state is not CommandState.COMMITTED or command.maybe_applied:
+            return False
+        is_active = any(each.token.incarnation == self.incarnation for each in state.tokens.values())
+        return not is_active and command.term >= self.term and 0 < command.not_before_ns <= command.submitted_ns
+
 
 _NEVER_RESTORED = IncarnationStart(1, 0, 0)
 
@@ -93,7 +103,7 @@ def may_have_been_applied(
       not show it at all. The current leader's first attempt replaces this doubt: either the resource's answer rules
       such attempts out, or the leader reports the command as unanswered.
     """
-    if start.inherited(command) or _may_have_been_redriven(command, start):
+    if start.inherited(command) or start.may_be_read_back(state, command) or _may_have_been_redriven(command, start):
         return Doubt.RESTORE
     if command.maybe_applied:
         return Doubt.UNANSWERED

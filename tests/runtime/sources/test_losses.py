@@ -1,16 +1,19 @@
 """What the cluster names, holds back and repairs when one side has gone back in time."""
 
+import asyncio
 import json
 
 import pytest
 
 from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
+from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
-from fencepost.outbox.state.codec import Retention
+from fencepost.outbox.state.codec import NEVER_NS, Command, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.resources.common.outcomes import failed
+from fencepost.runtime.sources.restoration import Restoration
 
 from .recovering import SimShop
 
@@ -419,3 +422,29 @@ def test_idle_resource_that_shares_no_database_with_a_source_is_checked_too(shop
     shop.resources["db"].restore(saved)
     shop.work(62)
     assert shop.losses() == [("effect", "lost")]
+
+
+@pytest.mark.parametrize("shop", [{"keep_rows": True}], indirect=True)
+@pytest.mark.parametrize("resource", ["db", "cards", "mail"])
+def test_command_that_is_being_read_back_is_never_reported_as_unapplied(shop, resource, monkeypatch):
+    saved = shop.save_log()
+    shop.order("done", resource)
+    shop.work()
+    shop.put_log(saved)
+    shop.recover(2)
+    monkeypatch.setattr(Restoration, "mark", lambda *_: asyncio.Event().wait())  # The reading gets no further.
+    shop.work()
+    shown = shop.call("command.get", id="done").value
+    assert (shown["state"], shown["may_have_been_applied"]) == ("committed", True)
+    shop.call("command.cancel", id="done")
+    assert (state(shop, "done"), shop.executions()["done"]) == ("in-doubt", 1)
+
+
+def test_backup_that_ends_within_the_cancellation_of_a_row_blocks_no_lane(shop):
+    first_of_two_entries = Command("unwanted", "db", "credit", "ada", b"{}", NEVER_NS)
+    propose(shop.node("n1").loop, first_of_two_entries)
+    shop.work()
+    shop.recover(2)
+    shop.order("next")
+    shop.work()
+    assert (state(shop, "unwanted"), shop.executions()) == ("cancelled", {"first": 1, "next": 1})
