@@ -291,6 +291,14 @@ class AcknowledgedLost(HandshakeRefused):
     exit_code = 8
 
 
+class StateMismatch(StorageError):
+    """The state of an embedded machine does not belong to this node's log. Nothing was changed."""
+
+    code = "STATE_MISMATCH"
+    outcome = Outcome.REFUSED
+    exit_code = 2
+
+
 class StateMachineMissing(FencepostError):
     """The cluster has an application's state machine, and a node runs without it."""
 
@@ -459,6 +467,14 @@ class FieldUnknown(CommandInvalid):
     """A proposal sets a field that another node's version of the application would drop."""
 
     code = "FIELD_UNKNOWN"
+
+
+class ProposalRejected(ClientError):
+    """A machine on disk rolled the command back. Raise it in ``apply``; ``propose`` then raises it too."""
+
+    code = "PROPOSAL_REJECTED"
+    outcome = Outcome.REFUSED
+    exit_code = 8
 
 
 class CommandFailed(ClientError):

@@ -5,12 +5,8 @@ Standalone, embedded and simulated nodes are all :class:`WiredNode` objects. The
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Collection, Mapping
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
+from collections.abc import Mapping
 from importlib import metadata
-from typing import Protocol
 
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
@@ -27,64 +23,49 @@ from ..api.handlers.readiness import readiness
 from ..api.handlers.scopes import ScopeCalls
 from ..api.handlers.transfer import TransferCalls
 from ..api.router import CallRouter
-from ..api.status import Check, ConfigurationStatus, Disk, Peer, RetentionWanted, Timing, Tls
-from ..base.errors import AcknowledgedLost, NotLeader
+from ..api.status import Check, Disk, Peer, RetentionWanted, Timing
+from ..base.errors import NotLeader
 from ..base.logs import get_logger
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
-from ..leases.state.machine import CoordinationMachine
 from ..outbox.capabilities import Capabilities
-from ..outbox.dispatch.calls.runtime import EffectsRuntime
-from ..outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.definition import Definition
 from ..outbox.resource import Resource
 from ..outbox.service.change_feed import ChangeFeed
 from ..outbox.service.command_counts import CommandCounts
-from ..outbox.service.command_log import CommandLog, Lines
+from ..outbox.service.command_log import CommandLog
 from ..outbox.service.events import RecentEvents
 from ..outbox.service.purging import DiskPurger
 from ..outbox.service.snapshot_pacing import SnapshotPacer
 from ..outbox.service.submissions import ClientService
-from ..outbox.state.codec import Retention
-from ..outbox.state.machine import OutboxMachine
-from ..outbox.state.on_end import OnEndByEffect
-from ..outbox.status import STALL_AFTER_NS, Cause, ResourceStatus
+from ..outbox.status import Cause, ResourceStatus
 from ..raft.core.configuration import Configuration
-from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
-from ..raft.core.options import Options
-from ..raft.core.step import Raft
+from ..raft.core.level import KnownLevels
 from ..raft.node.apply.divergence import DivergenceWatch
-from ..raft.node.apply.machines import Applier
 from ..raft.node.budget import WorkQueue
 from ..raft.node.calls import require_leader
 from ..raft.node.log_reader import LogReader
 from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
 from ..raft.node.reads import LocalReads
-from ..raft.node.runner import BlockingRunner
 from ..raft.node.snapshots import SnapshotKeeper
-from ..raft.ports import Clock, LogStore, Machine, Randomness, Transport
-from ..storage.directory.disk_space import DEFAULT_LOW_BYTES
-from ..storage.directory.identity import DataDirectory
-from ..storage.log.recovery import Window
-from ..storage.log.store import FileLogStore
-from ..storage.snapshots.store import KEPT, FileSnapshotStore, check_log_follows
-from ..transport.peers.identities import PeerIdentities
-from ..transport.peers.link import LinkStatus
-from ..transport.peers.network import Sighting
 from ..transport.wire.handshake import LocalNode
 from ..transport.wire.history import founder_name
+from .embedding.disk.driver import DiskDriver
+from .embedding.envelope import MACHINES_LEVEL
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
-from .machines import state_machines
-from .missing_machine import NoApplication, ProposalGuard
+from .loading import Loaded, load
+from .missing_machine import ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
+from .ports import Ports, Settings
 from .sources.agreement.repairs import RepairCalls
 from .sources.agreement.store import CounterpartStore
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
+from .stalling import StallWatch
 
 _LOG = get_logger("fencepost")
 
@@ -95,92 +76,16 @@ HAND_OVER_TIMEOUT_S = 1.5
 """How long a planned stop then waits for a new leader. If none takes over, a normal election follows."""
 
 
-class PeerNetwork(Transport, Protocol):
-    """What a node needs of :class:`~fencepost.transport.peers.network.PeerTransport`."""
-
-    identities: PeerIdentities
-
-    def set_peers(
-        self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: Mapping[str, str]
-    ) -> None: ...
-
-    def sightings(self) -> dict[str, Sighting]: ...
-
-    def turn_away(self, peer: str, error: AcknowledgedLost) -> None: ...
-
-    def disconnect(self, why: str, only: str = "") -> None: ...
-
-    def links(self) -> dict[str, LinkStatus]: ...
-
-    def client_address(self, peer: str) -> str: ...
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ports:
-    """A node's external dependencies.
-
-    Threads and resources are given as factories, so that none of them is leaked if the log cannot be recovered.
-    """
-
-    directory: DataDirectory
-    """The data directory, which also gives access to the disk and to random bytes."""
-    event_loop: asyncio.AbstractEventLoop
-    clock: Clock
-    randomness: Randomness
-    transport: Callable[[LocalNode, RaftLoop], PeerNetwork]
-    runner: Callable[[str], BlockingRunner]
-    """Makes a named thread for blocking work."""
-    runtime: Callable[[], EffectsRuntime]
-    definitions: Callable[[], Mapping[str, Definition]]
-    machine: Machine | None
-    """The application's state machine, if there is one. It may serve admin methods of its own."""
-    sources: Mapping[str, Source] = field(default_factory=dict)
-    log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
-    """Wraps the log store. By default the store is used directly, and writes on its own thread."""
-    while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
-    """A context manager that is entered, on any thread, while the log or a snapshot is loaded."""
-    tls_status: Callable[[], Tls] = Tls
-    configuration_status: Callable[[], ConfigurationStatus] = ConfigurationStatus
-    configuration_checks: Callable[[], dict[str, Check]] = dict
-    """Returns additional checks that must pass for the node to be ready."""
-    handlers: tuple[object, ...] = ()
-    """Further objects that serve admin methods."""
-    core: Callable[..., Raft] = Raft
-    applier: Callable[..., Applier] = Applier
-    """For ``core`` and ``applier``, the simulation passes subclasses that report every step to its invariant checks."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
-    options: Options
-    peer_address: str
-    """The address that this node advertises to its peers; empty if it only knows a wildcard."""
-    client_address: str
-    peers: Mapping[str, str]
-    retention: Retention
-    foreign_on_end: OnEndByEffect = field(default_factory=dict)
-    """The follow-ups that a program declares for resources that this node lacks. Their commands can still end here."""
-    segment_bytes: int
-    low_bytes: int = DEFAULT_LOW_BYTES
-    drain_timeout_ns: int = DRAIN_TIMEOUT_NS
-    waits_for_threads: bool = False
-    snapshots_kept: int = KEPT
-    log_commands: Lines = Lines.SOME
-    stall_after_ns: int = STALL_AFTER_NS
-    definitions_digest: str = ""
-    initial_level: int = SUPPORTED_LEVEL
-
-
 class WiredNode:
     """A node recovered from its data directory and wired, but not started. Raises the storage errors of recovery."""
 
-    def __init__(self, ports: Ports, settings: Settings) -> None:
+    def __init__(self, ports: Ports, settings: Settings, loaded: Loaded | None = None) -> None:
         self.settings = settings
         self.clock = ports.clock
         self.tls_status = ports.tls_status
         self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
-        self._recover(ports)
+        self._recover(ports, loaded or load(ports, settings))
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
@@ -270,7 +175,7 @@ class WiredNode:
         loop.observe(self.levels)
         loop.observe(instances)
         loop.observe(self.gate)
-        loop.observe(SnapshotPacer(loop, self.machine))
+        loop.observe(SnapshotPacer(loop, self.machine, lambda: getattr(ports.machine, "snapshot_bytes", 0)))
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
@@ -296,6 +201,12 @@ class WiredNode:
         listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
+        if ports.machine is not None:
+            loop.observe(StallWatch(loop, self.handover, ports.randomness))
+        self.disk_machine = ports.machine if isinstance(ports.machine, DiskDriver) else None
+        if self.disk_machine is not None:
+            guard.require_level = lambda: self.levels.require("a state machine on disk", MACHINES_LEVEL)
+            self.disk_machine.start(loop, directory, self.snapshot_store, ports.runner)
 
     @property
     def resources(self) -> dict[str, Resource]:
@@ -312,34 +223,13 @@ class WiredNode:
         self.sources.redefine(sources)
         self.loop.wake()
 
-    def _recover(self, ports: Ports) -> None:
-        directory, settings, options = self.directory, self.settings, self.settings.options
-        self.snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept)
-        snapshot = self.snapshot_store.newest()
-        with ports.while_loading():
-            self.log_store, recovered = FileLogStore.open(
-                directory,
-                segment_bytes=settings.segment_bytes,
-                low_bytes=settings.low_bytes,
-                now_ns=ports.clock.monotonic_ns,
-                window=Window(options.window_entries, options.window_bytes),
-            )
-        check_log_follows(directory.snapshots_path, snapshot, recovered)
-        _LOG.info(
-            "log_recovered",
-            last_index=recovered.last_index,
-            in_memory=len(recovered.entries),
-            term=recovered.hard_state.term,
-            torn_bytes=recovered.torn_bytes,
-            snapshot=0 if snapshot is None else snapshot.last_index,
-            boot=directory.boot,
-        )
-        self.machine, self.lease_machine = OutboxMachine(), CoordinationMachine()
-        application = NoApplication() if ports.machine is None else ports.machine
-        self.applier = ports.applier(state_machines(self.machine, application, self.lease_machine))
-        if snapshot is not None:
-            with ports.while_loading():
-                self.applier.adopt(self.applier.prepare(self.snapshot_store.contents(snapshot)), snapshot.last_index)
+    def _recover(self, ports: Ports, loaded: Loaded) -> None:
+        directory, options, recovered = self.directory, self.settings.options, loaded.recovered
+        self.snapshot_store, self.log_store = loaded.snapshot_store, loaded.log_store
+        self.machine, self.lease_machine, self.applier = loaded.outbox, loaded.leases, loaded.applier
+        if (snapshot := self.snapshot_store.newest()) is not None:
+            self.applier.adopt(loaded.prepared, snapshot.last_index)
+            loaded.prepared.discard()
         self.raft = ports.core(
             node_id=directory.node_id,
             configuration=Configuration(tuple(sorted(directory.voters))),

@@ -18,6 +18,7 @@ from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
+from ..raft.node.runner import run_on
 from ..raft.node.system import SystemClock
 from ..storage.directory.identity import DataDirectory
 from ..storage.disk import RealDisk
@@ -28,7 +29,6 @@ from ..transport.listener import ClientListener
 from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
-from .assembly import Ports, Settings
 from .closing import Closing, close_part
 from .config.configured_node import ConfiguredNode
 from .config.definitions import check_on_end, make_definitions, make_sources
@@ -36,6 +36,8 @@ from .config.extensions import Extensions
 from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
+from .loading import Loaded, load
+from .ports import Ports, Settings
 from .process.starting import Patience
 
 _LOG = get_logger("fencepost")
@@ -52,7 +54,9 @@ class Server(ConfiguredNode):
         *,
         extensions: Extensions | None = None,
         while_loading: Callable[[], AbstractContextManager[None]] = nullcontext,
+        loads_later: bool = False,
     ) -> None:
+        """With ``loads_later``, only the directory is opened, and :meth:`load` must follow."""
         extensions = extensions or Extensions()
         configuration = self.configuration = extensions.with_sources(configuration)
         self._closed_resources: set[str] = set()
@@ -99,8 +103,28 @@ class Server(ConfiguredNode):
             machine=extensions.machine,
             while_loading=while_loading,
         )
+        self._ports, self.settings, self.directory = ports, settings, directory
+        if not loads_later:
+            self._assemble(None)
+
+    async def load(self) -> None:
+        """Read the log and the snapshot on a thread, and assemble the node. A failure closes the directory."""
+        runner = self._ports.runner("loading")
         try:
-            super().__init__(ports, settings)
+            loaded = await run_on(runner, lambda: load(self._ports, self.settings))
+        except BaseException:
+            # After a cancellation the thread may still be repairing the log, so the directory stays locked until then.
+            await run_on(runner, self.directory.close)
+            raise
+        else:
+            self._assemble(loaded)
+        finally:
+            runner.stop()
+
+    def _assemble(self, loaded: Loaded | None) -> None:
+        configuration = self.configuration
+        try:
+            super().__init__(self._ports, self.settings, loaded)
             if self.tls is not None:
                 self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
                 self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
@@ -120,7 +144,7 @@ class Server(ConfiguredNode):
                 gate=self.gate,
             )
         except BaseException:
-            directory.close()
+            self.directory.close()
             raise
 
     def _make_transport(self, identity: LocalNode, loop: RaftLoop) -> PeerTransport:
@@ -205,6 +229,7 @@ class Server(ConfiguredNode):
             self.export.close,
             self.snapshots.close,
             self.entries.close,
+            *(() if self.disk_machine is None else (self.disk_machine.close,)),
         ):
             await close_part(close.__qualname__, close())
         await self._close_resources()

@@ -7,16 +7,17 @@ thread while the node keeps running. Nothing is written to this node's disk, and
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
+from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound, SnapshotFailed
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...raft.core.configuration import encode_configuration
 from ...raft.core.entry import Snapshot
 from ...raft.core.snapshot import label_at
+from ...raft.node.apply.machines import Captured
 from ...raft.node.calls import contained, request_failure
 from ...raft.node.loop import RaftLoop
 from ...raft.node.reads import LocalReads
@@ -40,8 +41,9 @@ The chunks that a state machine yields are split, because they may be too large 
 class _Session:
     """One capture being downloaded."""
 
-    def __init__(self, chunks: Iterator[bytes]) -> None:
-        self.chunks = chunks
+    def __init__(self, captured: Captured) -> None:
+        self.chunks = _cut(captured.contents)
+        self.release = captured.release
         self.waiting: list[Reply[Any]] = []
         """The requests for the part that is being encoded. A client that loses its connection asks again."""
         self.encoded = 0
@@ -79,7 +81,13 @@ class BackupCalls:
 
     @serves(BeginSnapshot)
     def begin(self, request: BeginSnapshot, reply: Reply[Capture]) -> None:
-        self._reads.read(self._capture, lambda body, error: reply(body, _client_error(error)))
+        def confirmed(_: None, error: BaseException | None) -> None:
+            if error is None:
+                self._loop.executor.backlog.when_at_rest(contained(reply, partial(self._capture, reply)))
+            else:
+                reply(None, _client_error(error))
+
+        self._reads.read(lambda: None, confirmed)
 
     @serves(NextPart)
     def next(self, request: NextPart, reply: Reply[Part]) -> None:
@@ -108,13 +116,28 @@ class BackupCalls:
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _capture(self) -> Capture:
+    def _capture(self, reply: Reply[Capture]) -> None:
+        self._check_room()
+        label = self._label()
+        self._loop.applier.capture_then(True, contained(reply, lambda state: reply(self._open(label, state), None)))
+
+    def _check_room(self) -> None:
         if len(self._sessions) >= SESSIONS_MAX:
             raise Busy(f"{SESSIONS_MAX} snapshots are being saved from this node already", next_step="retry later")
-        label = self._label()
+
+    def _open(self, label: Snapshot, captured: Captured | SnapshotFailed) -> Capture:
+        if isinstance(captured, SnapshotFailed):
+            raise captured
+        try:
+            self._check_room()  # Another capture may have ended first.
+            if not captured.whole:
+                raise Busy("this node is still applying committed entries", next_step="retry")
+        except Busy:
+            captured.release()
+            raise
         self._begun += 1
         name = f"{self._prefix}-{self._begun}"
-        session = self._sessions[name] = _Session(_cut(self._loop.applier.capture()))
+        session = self._sessions[name] = _Session(captured)
         self._renew(name, session)
         _LOG.info("backup_started", last_index=label.last_index, session=name)
         return Capture(
@@ -166,8 +189,10 @@ class BackupCalls:
 
     def _drop(self, name: str) -> None:
         session = self._sessions.pop(name, None)
-        if session is not None and session.expiry is not None:
-            session.expiry.cancel()
+        if session is not None:
+            session.release()
+            if session.expiry is not None:
+                session.expiry.cancel()
 
     async def close(self) -> None:
         """Drop all sessions, and wait a bounded time for the worker thread to stop."""
@@ -176,7 +201,7 @@ class BackupCalls:
         await self._runner.close()
 
 
-def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _cut(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Split chunks that are longer than a part. This is safe, because snapshot readers ignore chunk boundaries."""
     for chunk in chunks:
         for start in range(0, len(chunk), PART_BYTES):

@@ -19,8 +19,8 @@ from ...runtime.config.cluster_files import client_address, node_tables
 from ...runtime.config.extensions import Platform
 from ...runtime.embedding.codec import Codec
 from ...runtime.embedding.envelope import Retention
-from ...runtime.embedding.machine import StateMachine
 from ...runtime.embedding.node import DEFAULT_RETENTION, Node
+from ...runtime.embedding.protocols import StateMachine
 from ...runtime.embedding.settings import NodeSettings
 from ...transport.address import parse_address
 from ...transport.client.api import Client

@@ -22,7 +22,8 @@ from ...raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from ...runtime.embedding.admission import check_methods
 from ...runtime.embedding.codec import Codec, checked, codecs_of
 from ...runtime.embedding.envelope import Envelope, Status, decode_result, encode_envelope
-from ...runtime.embedding.machine import EmbeddedMachine, StateMachine
+from ...runtime.embedding.machine import EmbeddedMachine
+from ...runtime.embedding.protocols import StateMachine
 from .machine_state import Flat, difference, flatten
 
 M = TypeVar("M", bound=StateMachine[Any, Any])

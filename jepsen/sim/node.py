@@ -14,7 +14,8 @@ from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
-from ...runtime.assembly import Ports, Settings, WiredNode
+from ...runtime.assembly import WiredNode
+from ...runtime.ports import Ports, Settings
 from ...runtime.sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
 from .clock import SimClock

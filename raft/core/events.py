@@ -145,6 +145,8 @@ class SnapshotTaken(NamedTuple):
 
     now: int
     snapshot: Snapshot
+    whole: bool = True
+    """See ``RaftState.snapshot_is_whole``."""
 
 
 class SnapshotNotTaken(NamedTuple):
@@ -157,6 +159,8 @@ class TakeSnapshot(NamedTuple):
     """Request a snapshot even though no threshold is reached. Ignored if none can be taken now."""
 
     now: int
+    again: bool = False
+    """Whether to replace the newest snapshot even if nothing was applied since."""
 
 
 class CompactLog(NamedTuple):
@@ -390,6 +394,8 @@ class Actions:
     """Replace the state machine's state by this snapshot's, before anything is applied."""
     take_snapshot: Snapshot | None = None
     """Take a snapshot after applying up to ``apply_to``. Report it with this metadata, plus size and checksum."""
+    take_whole: bool = False
+    """Whether that snapshot is for a follower, and so must include the state that a machine keeps in its own files."""
     chunks: list[ReadChunk] = field(default_factory=list)
     read_entries: list[ReadEntries] = field(default_factory=list)
     store_chunks: list[StoreChunk] = field(default_factory=list)

@@ -16,9 +16,10 @@ from .events import (
     SnapshotUnusable,
     StoreChunk,
 )
-from .messages import InstallSnapshot, InstallSnapshotResponse
+from .messages import InstallSnapshot, InstallSnapshotResponse, SnapshotWanted
 from .pending import Incoming
-from .progress import Progress, ProgressState
+from .progress import Progress
+from .snapshot import ask_for_whole_snapshot, has_sent_last_chunk
 from .state import RaftState
 
 # -- the leader's side --------------------------------------------------------------------------------
@@ -29,8 +30,24 @@ def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
     snapshot = state.snapshot
     if snapshot is None or snapshot.last_index < state.log.previous_index:
         raise AssertionError(f"entries up to {state.log.previous_index} are gone, the newest snapshot is {snapshot}")
-    progress.become_snapshot(snapshot, state.now)
-    send_chunk(state, peer, progress)
+    if state.snapshot_is_whole:
+        progress.become_snapshot(snapshot, state.now)
+        progress.log_kept_until = state.log_growth + max(state.options.catch_up_bytes, 2 * snapshot.size_bytes)
+        send_chunk(state, peer, progress)
+    elif progress.heard and state.now - progress.contact_at < state.options.election_timeout:
+        ask_for_whole_snapshot(state)  # The follower's answer to a heartbeat leads here again.
+
+
+def handle_snapshot_wanted(state: RaftState, source: str, message: SnapshotWanted) -> None:
+    """Begin a transfer to a follower that has lost its state. The next tick sends the first chunk."""
+    progress, snapshot = state.progress.get(source), state.snapshot
+    if progress is None or message.term != state.current_term or progress.sending.snapshot is not None:
+        return
+    if snapshot is not None and state.snapshot_is_whole and snapshot.last_index >= message.last_index:
+        progress.repair = Progress(0, state.now)
+        progress.repair.become_snapshot(snapshot, state.now)
+    elif state.apply_reported >= message.last_index:
+        ask_for_whole_snapshot(state)
 
 
 def send_chunk(state: RaftState, peer: str, progress: Progress) -> None:
@@ -55,7 +72,15 @@ def send_chunk(state: RaftState, peer: str, progress: Progress) -> None:
 def chunk_unavailable(state: RaftState, peer: str) -> None:
     """The snapshot being sent was deleted. Start again with the newest one after the follower's next response."""
     progress = state.progress.get(peer)
-    if progress is not None and progress.state is ProgressState.SNAPSHOT:
+    if progress is None or (snapshot := progress.sending.snapshot) is None:
+        return
+    if has_sent_last_chunk(state, progress.sending) and progress.sending.snapshot_furthest < snapshot.size_bytes:
+        # The follower may have all of it and be loading it. Go on with empty chunks, which need no file. A follower
+        # that lacks something answers with its offset, which leads here a second time.
+        progress.sending.snapshot_offset = progress.sending.snapshot_furthest = snapshot.size_bytes
+    elif progress.repair is not None:
+        progress.repair = None
+    else:
         progress.become_probe()
         progress.probe_sent = True
 
@@ -77,6 +102,20 @@ def chunk_answered(state: RaftState, progress: Progress, message: InstallSnapsho
 # -- the follower's side ------------------------------------------------------------------------------
 
 
+def ask_for_state(state: RaftState) -> None:
+    """Tell the leader, once for each heartbeat, that this follower has lost its state."""
+    is_due = state.now - state.state_asked_at >= state.options.heartbeat_interval
+    if is_due and state.role is Role.FOLLOWER and state.leader and state.snapshot is not None:
+        state.state_asked_at = state.now
+        state.send(state.leader, SnapshotWanted(state.current_term, state.snapshot.last_index))
+
+
+def _is_needed(state: RaftState, snapshot: Snapshot) -> bool:
+    if state.lacks_state and state.snapshot is not None:
+        return snapshot.last_index >= state.snapshot.last_index
+    return snapshot.last_index > state.commit_index
+
+
 def handle_install_snapshot(state: RaftState, source: str, message: InstallSnapshot) -> None:
     snapshot = message.snapshot
     if message.term < state.current_term:
@@ -87,8 +126,8 @@ def handle_install_snapshot(state: RaftState, source: str, message: InstallSnaps
     if message.term > state.current_term or state.role is not Role.FOLLOWER or state.leader != source:
         state.become_follower(message.term, source, "heard from the leader")
     heard_from_leader(state)
-    if snapshot.last_index <= state.commit_index:
-        if state.incoming is not None and state.incoming.snapshot.last_index <= state.commit_index:
+    if not _is_needed(state, snapshot):
+        if state.incoming is not None and not _is_needed(state, state.incoming.snapshot):
             state.incoming = None  # The partly received snapshot is obsolete too.
         _answer_installed(state, source, snapshot, message.sent_at)
         return
@@ -132,12 +171,14 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
     if incoming is not None and incoming.snapshot == snapshot:
         state.incoming = None
     known = state.snapshot
-    if known is not None and snapshot.last_index <= known.last_index:
+    if known is not None and snapshot.last_index < known.last_index:
         pass
     elif state.log.matches(snapshot.last_index, snapshot.last_term):
         # The log already contains the snapshot's last entry, so keep the log (figure 5.3, step 6).
-        state.snapshot = snapshot
+        state.snapshot, state.snapshot_is_whole = snapshot, True
         state.rebase_configurations(snapshot)
+        if state.lacks_state and snapshot.last_index <= state.apply_reported:
+            state.out.restore, state.lacks_state = snapshot, False
         if state.role is not Role.LEADER:  # A leader advances its commit index only by counting replicas.
             state.commit_index = max(state.commit_index, snapshot.last_index)
     elif state.role is not Role.LEADER:
@@ -145,7 +186,7 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
             # Give up the election and install the snapshot anyway. It is now the newest on disk, and if this node kept
             # the older one, it might later try to send a snapshot that was deleted.
             state.become_follower(state.current_term, "", "received a snapshot")
-        state.snapshot = snapshot
+        state.snapshot, state.snapshot_is_whole, state.lacks_state = snapshot, True, False
         state.reset_log(snapshot)
         state.commit_index = state.apply_reported = snapshot.last_index
         state.applied_bytes = state.labelled_bytes = 0

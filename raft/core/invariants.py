@@ -54,6 +54,7 @@ class Summary(NamedTuple):
     apply_reported: int
     configuration: Configuration
     quorum_contact: int
+    lacks_state: bool
 
 
 def summarize(state: RaftState) -> Summary:
@@ -73,6 +74,7 @@ def summarize(state: RaftState) -> Summary:
         state.apply_reported,
         state.configuration,
         state.quorum_contact,
+        state.lacks_state,
     )
 
 
@@ -208,7 +210,7 @@ def check_step(before: Summary, state: RaftState, event: Event, actions: Actions
         raise AssertionError(f"apply to {actions.apply_to} after {before.apply_reported}")
     if state.durable_index > before.durable_index and not isinstance(event, Durable) and actions.restore is None:
         raise AssertionError(f"durable to {state.durable_index} without a completed write")
-    if actions.restore is not None and actions.restore.last_index <= before.apply_reported:
+    if actions.restore is not None and actions.restore.last_index <= before.apply_reported and not before.lacks_state:
         raise AssertionError(f"state of {actions.restore.last_index} in place of {before.apply_reported}")
     for send in actions.sends:
         _check_send(before, state, send)

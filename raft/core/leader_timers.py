@@ -30,8 +30,8 @@ def leader_tick(state: RaftState) -> None:
                 # Treat the heartbeat as this follower's probe, so that no entries are sent until the follower responds.
                 progress.probe_sent = True
                 send_heartbeat(state, peer, progress)
-            if progress.state is ProgressState.SNAPSHOT:
-                send_chunk(state, peer, progress)
+            if progress.sending.state is ProgressState.SNAPSHOT:
+                send_chunk(state, peer, progress.sending)
     for peer, progress in state.progress.items():
         if _owes_commit_notice(state, progress) and state.now - progress.sent_at >= state.options.commit_notice_delay:
             send_heartbeat(state, peer, progress)

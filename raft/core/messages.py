@@ -101,6 +101,13 @@ class InstallSnapshotResponse(NamedTuple):
     """As in :class:`AppendEntriesResponse`."""
 
 
+class SnapshotWanted(NamedTuple):
+    """A follower has its log, but has lost its state. It asks for a snapshot of ``last_index`` or a later one."""
+
+    term: int
+    last_index: int
+
+
 class TimeoutNow(NamedTuple):
     """Campaign at once: the leader of ``term`` hands its leadership over (thesis section 3.10)."""
 
@@ -173,6 +180,7 @@ Message = (
     | AppendEntriesResponse
     | InstallSnapshot
     | InstallSnapshotResponse
+    | SnapshotWanted
     | TimeoutNow
     | ReadIndex
     | ReadIndexResponse

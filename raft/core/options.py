@@ -46,6 +46,10 @@ class Options:
     """The most payload bytes in the entries kept before the newest snapshot; 0 for no limit. Without it, large entries
     could take far more space than ``snapshot_bytes``.
     """
+    catch_up_bytes: int = 512 << 20
+    """How far the log may grow while it is kept for a follower that catches up from a snapshot. If twice the size of
+    that snapshot is more, that is the limit.
+    """
     window_entries: int = 0
     """How many entries are kept in memory; 0 for all. Older ones are read back from disk. Entries that are not yet
     durable, committed and applied always stay."""

@@ -57,6 +57,17 @@ class Progress:
     """When the unacknowledged chunk was last sent, nanoseconds; 0 if there is none."""
     chunk_first_at: int = 0
     """When the unacknowledged chunk was first sent."""
+    log_kept_until: int = 0
+    """While the follower catches up from a snapshot, the ``RaftState.log_growth`` up to which the log is kept."""
+    repair: Progress | None = None
+    """The transfer of a snapshot to a follower that has lost only its state. It runs beside the replication of entries,
+    because the cluster may need this follower's acknowledgements meanwhile.
+    """
+
+    @property
+    def sending(self) -> Progress:
+        """The object that tracks the transfer of a snapshot to this follower."""
+        return self.repair or self
 
     def become_probe(self) -> None:
         """Go back to probing after the last known match, because the messages in flight may have been lost."""
@@ -68,6 +79,7 @@ class Progress:
     def become_snapshot(self, snapshot: Snapshot, now: int) -> None:
         """Start sending this snapshot from its beginning. The entries after the snapshot are sent later."""
         self._leave()
+        self.repair = None
         self.snapshot_moved_at = now
         self.state = ProgressState.SNAPSHOT
         self.snapshot = snapshot

@@ -54,9 +54,10 @@ def handle_install_snapshot_response(state: RaftState, source: str, message: Ins
     if progress is None:
         return
     if message.installed:
+        progress.repair = None
         _matches(state, source, progress, message.last_index)
-    elif chunk_answered(state, progress, message) and not state.lost_quorum():
-        send_chunk(state, source, progress)
+    elif chunk_answered(state, progress.sending, message) and not state.lost_quorum():
+        send_chunk(state, source, progress.sending)
 
 
 def _matches(state: RaftState, source: str, progress: Progress, match_index: int) -> None:

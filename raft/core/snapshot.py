@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 from .entry import Snapshot
-from .events import Role, SnapshotTaken
-from .progress import ProgressState
+from .events import SnapshotTaken
+from .progress import Progress
 from .state import RaftState
+
+ENTRY_BYTES = 32
+"""Roughly the size of an entry in the log, without its payload."""
+WHOLE_RETRY_TIMEOUTS = 30
+"""After a whole snapshot has failed, the next one waits for this many election timeouts. Others need not wait."""
+LOAD_TIMEOUTS_MAX = 300
+"""For how many election timeouts a follower may be silent while it loads a snapshot, which can block its loop."""
 
 
 def want_snapshot(state: RaftState, applied_before: int) -> None:
     """Request a snapshot if enough entries or bytes have been applied since the last one."""
     options = state.options
     applied = state.apply_reported
-    if options.snapshot_bytes or options.retained_bytes:
-        # Count only the entries in memory. The sizes of older entries, which are only on disk, were counted at startup.
-        first = max(applied_before + 1, state.log.window_start)
-        state.applied_bytes += state.sizes.add_entries(state.log.slice(first, applied))
+    # Count only the entries in memory. The sizes of older entries, which are only on disk, were counted at startup.
+    entries = state.log.slice(max(applied_before + 1, state.log.window_start), applied)
+    size = state.sizes.add_entries(entries)
+    state.applied_bytes += size
+    state.log_growth += size + ENTRY_BYTES * len(entries)
     newest = 0 if state.snapshot is None else state.snapshot.last_index
     by_entries = options.snapshot_entries and applied - newest >= options.snapshot_entries
     by_bytes = options.snapshot_bytes and state.applied_bytes >= options.snapshot_bytes
@@ -25,21 +33,48 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
         ask_for_snapshot(state)
 
 
-def ask_for_snapshot(state: RaftState) -> None:
-    if state.snapshot_wanted or state.now < state.snapshot_again_at:
+def ask_for_snapshot(state: RaftState, *, again: bool = False) -> None:
+    if state.snapshot_wanted or state.lacks_state or state.now < state.snapshot_again_at:
         return
     applied, newest = state.apply_reported, 0 if state.snapshot is None else state.snapshot.last_index
     # A snapshot must record the configuration. A joining node does not know the initial one, so it cannot take a
     # snapshot until it has applied a configuration entry.
     known = bool(state.configuration_at(applied)[1].voters)
-    if applied > newest and known and not is_sending_older_snapshot(state):
+    if (applied > newest or (again and applied == newest)) and known and not is_sending_older_snapshot(state):
         state.snapshot_wanted = True
         state.labelled_bytes = state.applied_bytes
         state.out.take_snapshot = label_at(state, applied)
+        state.out.take_whole = state.whole_wanted
+
+
+def ask_for_whole_snapshot(state: RaftState) -> None:
+    """Let the next snapshot be one that can be sent, and take it as soon as possible."""
+    if state.now >= state.whole_again_at:
+        state.whole_wanted = True
+        ask_for_snapshot(state, again=True)
 
 
 CHUNK_TIMEOUTS_MAX = 4
 """Once sending a snapshot has stalled for this many chunk timeouts, it no longer keeps a new one from being taken."""
+VERIFIED_BYTES = 32 << 20
+"""A snapshot is verified before its first chunk is sent. That may take a chunk timeout for each of this many bytes."""
+
+
+def snapshots_in_transfer(state: RaftState) -> list[Snapshot]:
+    """The snapshots that followers are receiving, without the transfers that have stalled."""
+    return [
+        each.snapshot
+        for each in [progress.sending for progress in state.progress.values()]
+        if each.snapshot is not None
+        and state.now - each.snapshot_moved_at
+        < (CHUNK_TIMEOUTS_MAX + each.snapshot.size_bytes // VERIFIED_BYTES) * state.options.chunk_timeout
+    ]
+
+
+def has_sent_last_chunk(state: RaftState, progress: Progress) -> bool:
+    """Whether the follower may be loading the snapshot. It answers the last chunk only after that."""
+    snapshot = progress.snapshot
+    return snapshot is not None and progress.snapshot_offset + state.options.chunk_bytes >= snapshot.size_bytes
 
 
 def is_sending_older_snapshot(state: RaftState) -> bool:
@@ -48,11 +83,7 @@ def is_sending_older_snapshot(state: RaftState) -> bool:
     Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
     can be sent, the follower would never finish one.
     """
-    patience = CHUNK_TIMEOUTS_MAX * state.options.chunk_timeout
-    return any(
-        progress.snapshot not in (None, state.snapshot) and state.now - progress.snapshot_moved_at < patience
-        for progress in state.progress.values()
-    )
+    return any(snapshot != state.snapshot for snapshot in snapshots_in_transfer(state))
 
 
 def label_at(state: RaftState, index: int) -> Snapshot:
@@ -68,9 +99,12 @@ def label_at(state: RaftState, index: int) -> Snapshot:
 def snapshot_taken(state: RaftState, event: SnapshotTaken) -> None:
     snapshot = event.snapshot
     state.snapshot_wanted = False
-    if state.snapshot is not None and snapshot.last_index <= state.snapshot.last_index:
+    if state.snapshot is not None and snapshot.last_index < state.snapshot.last_index:
         return  # A newer snapshot was received in the meantime.
-    state.snapshot = snapshot
+    state.snapshot, state.snapshot_is_whole = snapshot, event.whole
+    if event.whole and state.whole_wanted:
+        # The transfer begins with the follower's next message. No other snapshot may replace this one before that.
+        state.whole_wanted, state.snapshot_again_at = False, state.now + state.options.election_timeout
     state.rebase_configurations(snapshot)
     state.applied_bytes -= state.labelled_bytes
     state.labelled_bytes = 0
@@ -81,6 +115,9 @@ def snapshot_not_taken(state: RaftState) -> None:
     """Taking a snapshot failed. Retry only after a delay, since the cause is likely to persist."""
     state.snapshot_wanted = False
     state.snapshot_again_at = state.now + state.options.election_timeout
+    if state.whole_wanted:
+        state.whole_wanted = False
+        state.whole_again_at = state.now + WHOLE_RETRY_TIMEOUTS * state.options.election_timeout
 
 
 def _compaction_limit(state: RaftState, last_index: int) -> int:
@@ -92,15 +129,27 @@ def compact(state: RaftState) -> None:
     """Compact the log, keeping entries that are still needed."""
     assert state.snapshot is not None
     index = min(_compaction_limit(state, state.snapshot.last_index), state.apply_reported)
-    if state.role is Role.LEADER:
-        for progress in state.progress.values():
-            # Keep the entries after a snapshot that a follower is receiving. Otherwise the follower would need another
-            # snapshot as soon as it had installed this one, and might never catch up.
-            alive = state.now - progress.contact_at < state.options.election_timeout
-            if progress.state is ProgressState.SNAPSHOT and progress.snapshot is not None and alive:
-                index = min(index, progress.snapshot.last_index)
+    for progress in state.progress.values():
+        if progress.match_index >= index:
+            progress.log_kept_until = 0  # The follower has caught up.
+    index = _keep_for_followers(state, index)
     if index > state.log.previous_index:
         state.compact_log(index)
+
+
+def _keep_for_followers(state: RaftState, index: int) -> int:
+    """Lower ``index`` so that a follower that catches up from a snapshot finds the entries after that snapshot.
+
+    Otherwise the follower would need another snapshot as soon as it had loaded this one, and might never catch up.
+    """
+    for progress in state.progress.values():
+        snapshot = progress.snapshot
+        timeouts = LOAD_TIMEOUTS_MAX if snapshot is None or has_sent_last_chunk(state, progress) else 1
+        alive = state.now - progress.contact_at < timeouts * state.options.election_timeout
+        reached = progress.match_index if snapshot is None else snapshot.last_index
+        if alive and state.log_growth < progress.log_kept_until and reached >= state.log.previous_index:
+            index = min(index, reached)
+    return index
 
 
 def compact_on_request(state: RaftState, index: int) -> None:

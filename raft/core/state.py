@@ -159,6 +159,20 @@ class RaftState:
         """Whether a snapshot has been requested and is not finished yet."""
         self.snapshot_again_at = 0
         """The earliest time to retry a failed snapshot, monotonic nanoseconds."""
+        self.snapshot_is_whole = True
+        """Whether ``snapshot`` holds all state. Otherwise it relies on a machine's own files, and cannot be sent."""
+        self.whole_wanted = False
+        """Whether a follower waits for a whole snapshot."""
+        self.whole_again_at = 0
+        """The earliest time to retry a failed whole snapshot, monotonic nanoseconds."""
+        self.lacks_state = False
+        """Whether the files that ``snapshot`` relies on are lost. The node then votes and stores entries as usual, but
+        applies nothing until it has received a whole snapshot.
+        """
+        self.state_asked_at = 0
+        """When this follower last asked for that snapshot, monotonic nanoseconds."""
+        self.log_growth = 0
+        """Roughly the bytes of all entries that this process has applied."""
         self.snapshot_floor = (0, 0)
         """(entries, bytes): no snapshot is due until this many entries or bytes were applied since the last one.
 
@@ -456,6 +470,7 @@ class RaftState:
         self.votes = {}
         self.progress = {}
         self.departing = {}
+        self.whole_wanted = False
         self.transfer = None
         self.lease_forfeited = False
         self.quorum_contact = self.lease_contact = 0

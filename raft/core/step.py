@@ -56,6 +56,7 @@ from .messages import (
     ReadIndexResponse,
     RequestVote,
     RequestVoteResponse,
+    SnapshotWanted,
     TimeoutNow,
 )
 from .progress import ProgressState
@@ -155,7 +156,7 @@ class Raft(RaftState):
             case SnapshotNotTaken():
                 snapshot.snapshot_not_taken(self)
             case TakeSnapshot():
-                snapshot.ask_for_snapshot(self)
+                snapshot.ask_for_snapshot(self, again=event.again)
             case CompactLog():
                 snapshot.compact_on_request(self, event.index)
             case ChunkUnavailable():
@@ -221,6 +222,8 @@ class Raft(RaftState):
         match message:
             case AppendEntries():
                 append_entries.handle_append_entries(self, source, message)
+                if self.lacks_state:
+                    install_snapshot.ask_for_state(self)
             case AppendEntriesResponse():
                 answers.handle_append_entries_response(self, source, message)
             case PreVote():
@@ -235,6 +238,8 @@ class Raft(RaftState):
                 install_snapshot.handle_install_snapshot(self, source, message)
             case InstallSnapshotResponse():
                 answers.handle_install_snapshot_response(self, source, message)
+            case SnapshotWanted():
+                install_snapshot.handle_snapshot_wanted(self, source, message)
             case TimeoutNow():
                 election.handle_timeout_now(self, source, message)
             case ReadIndex():

@@ -134,7 +134,7 @@ class RaftLoop:
         """An upper bound on the age of the local state, or None if it is unknown."""
         if self.executor.postponed and (current_at := self._current_at) is not None:
             return self._clock.monotonic_ns() - current_at
-        if self.applier.last_applied < self.raft.apply_reported:
+        if self.applier.last_applied < self.raft.apply_reported or self.applier.stalled:
             return None  # Still applying a backlog.
         return self.raft.stale_age(self._clock.monotonic_ns())
 
@@ -390,7 +390,7 @@ class RaftLoop:
         reads = len(self.reads)
         if reads:
             self._confirm_reads()
-        if buffer.clients and raft.is_busy:
+        if buffer.clients and (raft.is_busy or (raft.role is Role.LEADER and self.executor.backlog.is_too_long)):
             for proposal in buffer.take_clients():
                 proposal.sink.refused(proposal.keys, "BUSY", "")
         self.executor.release()

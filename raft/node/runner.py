@@ -7,11 +7,12 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 Completion = Callable[[Any, BaseException | None], None]
 """Called on the node's loop with a result or an error."""
 
+_T = TypeVar("_T")
 _Job = tuple[Callable[[], Any], Completion]
 
 
@@ -19,8 +20,22 @@ class BlockingRunner(Protocol):
     def run(self, work: Callable[[], Any], done: Completion) -> None:
         """Queue ``work``, and call ``done`` on the node's loop when it has finished."""
 
+    def stop(self) -> None:
+        """End the thread after the queued jobs, without waiting for that."""
+
     async def close(self) -> None:
         """Drop queued jobs, and wait a bounded time for the running one."""
+
+
+async def run_on(runner: BlockingRunner, work: Callable[[], _T]) -> _T:
+    """Return the result of ``work``. Cancelling this call does not stop the work."""
+    # The error is part of the result, because a future cannot fail with StopIteration.
+    answer: asyncio.Future[tuple[_T, BaseException | None]] = asyncio.get_running_loop().create_future()
+    runner.run(work, lambda result, error: None if answer.done() else answer.set_result((result, error)))
+    result, error = await answer
+    if error is not None:
+        raise error
+    return result
 
 
 class ThreadRunner:
@@ -42,6 +57,7 @@ class ThreadRunner:
         while (job := self._jobs.get()) is not None:
             if not self._closed:
                 self._do(*job)
+            del job  # An idle thread must not keep its last job alive, which may refer to a whole state.
 
     def _do(self, work: Callable[[], Any], done: Completion) -> None:
         result: Any = None
@@ -53,9 +69,12 @@ class ThreadRunner:
         with suppress(RuntimeError):  # The node's loop has closed.
             self._node_loop.call_soon_threadsafe(done, result, error)
 
+    def stop(self) -> None:
+        self._jobs.put(None)
+
     async def close(self) -> None:
         self._closed = True
-        self._jobs.put(None)
+        self.stop()
         deadline = self._node_loop.time() + self._close_timeout_s
         while self._thread.is_alive() and self._node_loop.time() < deadline:  # noqa: ASYNC110 - a thread sets no event
             await asyncio.sleep(0.005)

@@ -28,7 +28,7 @@ from ..core.events import (
 )
 from ..core.messages import Message
 from ..ports import SnapshotStore
-from .apply.machines import Applier, PreparedState
+from .apply.machines import Applier, Captured, PreparedState
 from .handle import LoopHandle
 from .runner import BlockingRunner, Completion
 
@@ -75,26 +75,34 @@ class SnapshotKeeper:
         """The latest request for each chunk that is being read."""
         self._closing = False
         self._again_at = 0
+        self.failure: BaseException | None = None
+        """The error of the last attempt to take a snapshot."""
         self.error = ""
         """Why the application's state machine failed to make the last snapshot; empty if it did not."""
 
     # -- taking -----------------------------------------------------------------------------------
 
-    def take(self, label: Snapshot) -> None:
+    def take(self, label: Snapshot, whole: bool = False) -> None:
         """Capture the state at ``label.last_index`` now, and write it in the background."""
-        if self._loop.now() < self._again_at:
-            self._taken(label, None, None)
-            return
-        try:
-            contents = self._applier.capture()
-        except SnapshotFailed as error:
-            self._taken(label, None, error)
+        copies_state = whole or self._applier.background is None
+        if copies_state and self._loop.now() < self._again_at:
+            self._loop.feed(SnapshotNotTaken(self._loop.now()))
         else:
-            self._run(partial(self._write, label, contents), partial(self._taken, label))
+            self._applier.capture_then(whole, partial(self._captured, label))
+
+    def forget_failure(self) -> None:
+        """Let the next snapshot be tried without a pause."""
+        self.failure, self._again_at = None, 0
+
+    def _captured(self, label: Snapshot, captured: Captured | SnapshotFailed) -> None:
+        if isinstance(captured, SnapshotFailed):
+            self._taken(label, Captured(()), None, captured)
+        else:
+            self._run(partial(self._write, label, captured.contents), partial(self._taken, label, captured))
 
     def _write(self, label: Snapshot, contents: Iterable[bytes]) -> Snapshot | None:
         newest = self._store.newest()
-        if newest is not None and newest.last_index >= label.last_index:
+        if newest is not None and newest.last_index > label.last_index:
             return None  # A newer snapshot was received meanwhile.
         return self._store.write(label, self._until_closing(contents))
 
@@ -108,7 +116,11 @@ class SnapshotKeeper:
                 raise _Abandoned
             yield part
 
-    def _taken(self, label: Snapshot, snapshot: Snapshot | None, error: BaseException | None) -> None:
+    def _taken(
+        self, label: Snapshot, captured: Captured, snapshot: Snapshot | None, error: BaseException | None
+    ) -> None:
+        captured.release()
+        self.failure = error
         if isinstance(error, StorageFull):
             _LOG.warning("snapshot not taken", last_index=label.last_index, error=str(error))
         elif isinstance(error, SnapshotFailed):
@@ -122,7 +134,7 @@ class SnapshotKeeper:
             return
         self.error = ""
         _LOG.info("snapshot_taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
-        self._loop.feed(SnapshotTaken(self._loop.now(), snapshot))
+        self._loop.feed(SnapshotTaken(self._loop.now(), snapshot, captured.whole))
 
     def delete_before(self, index: int, done: Callable[[bool], None]) -> None:
         """See :meth:`SnapshotStore.delete_before`."""

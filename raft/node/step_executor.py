@@ -56,8 +56,8 @@ class StepExecutor:
         self._applier = host.applier
         self._log_store = log_store
         self._leader = ""
-        self._backlog = ApplyBacklog(
-            host, self._reader, applied=self._apply, take=lambda label: self._keeper().take(label)
+        self.backlog = ApplyBacklog(
+            host, self._reader, applied=self._apply, take=lambda label, whole: self._keeper().take(label, whole)
         )
         self._held: deque[Send | ReadChunk] = deque()
         self.durable_sequence = 0
@@ -92,11 +92,11 @@ class StepExecutor:
         if actions.apply_to and self._may_postpone(actions):
             self.postponed = actions.apply_to
         elif actions.apply_to:
-            self._backlog.up_to(actions.apply_to)
+            self.backlog.up_to(actions.apply_to)
         if actions.take_snapshot is not None:
             if self.postponed:  # Apply postponed entries first, because the snapshot may have to include them.
                 self.apply_postponed()
-            self._backlog.snapshot(actions.take_snapshot)
+            self.backlog.snapshot(actions.take_snapshot, actions.take_whole)
         for lost in actions.lost_entries:
             self._reject_follower(lost)
         if actions.role_changes or actions.reads or actions.transfer or actions.configuration:
@@ -112,7 +112,7 @@ class StepExecutor:
 
     def apply_postponed(self) -> None:
         index, self.postponed = self.postponed, 0
-        self._backlog.up_to(index)
+        self.backlog.up_to(index)
 
     def _send(self, to: str, message: Message) -> None:
         if self._host.transport is not None:
@@ -146,11 +146,12 @@ class StepExecutor:
                 self._keeper().read(chunk)
 
     def _restore(self, snapshot: Snapshot) -> None:
-        if snapshot.last_index <= self._applier.last_applied:
+        # A node that has lost its state can use a snapshot of the very index at which it stands.
+        if snapshot.last_index < self._applier.last_applied + (0 if self._applier.stalled else 1):
             raise AssertionError(f"restore to {snapshot.last_index}, and {self._applier.last_applied} is applied")
         _LOG.info("state restored", last_index=snapshot.last_index, before=self._applier.last_applied)
         self._keeper().adopt(snapshot)
-        self._backlog.restored()
+        self.backlog.restored()
         self.waiters.superseded(snapshot.last_index)
         for observer in self.observers:
             observer.restored(snapshot)
@@ -161,9 +162,11 @@ class StepExecutor:
         # Start with a few entries and double the number after each check of the time budget. Slow entries then cannot
         # overrun the budget by much.
         size = FIRST_SLICE_ENTRIES
-        while len(results) < len(entries) and (not results or budget.has_time()):
+        while len(results) < len(entries) and (not results or budget.has_time()) and not self._applier.stalled:
             results += self._applier.apply(entries[len(results) : len(results) + size])
             size = min(2 * size, SLICE_ENTRIES)
+        if not results:
+            return
         entries = entries[: len(results)]
         self.waiters.applied(entries, results)
         for observer in self.observers:

@@ -10,6 +10,7 @@ from typing import Any
 from ...base.errors import ConfigurationError
 from ...base.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
+from .protocols import DiskStateMachine
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -60,15 +61,15 @@ def acquire(machine: object) -> MachineUse:
 
     A machine that an earlier node changed is reset first, because otherwise the log would be applied to it twice.
     """
-    use = _USES.get(id(machine))
+    use, on_disk = _USES.get(id(machine)), isinstance(machine, DiskStateMachine)
     if use is None:
-        use = _USES[id(machine)] = MachineUse(_snapshot(machine))
+        use = _USES[id(machine)] = MachineUse(None if on_disk else _snapshot(machine))
         try:
             weakref.finalize(machine, _USES.pop, id(machine))
         # The machine does not support weak references. Keep it alive, so that no other object gets its id.
         except TypeError:
             use.keep_alive = machine
-    if use.running or (use.changed and not _reset(machine, use.initial)):
+    if use.running or (use.changed and not on_disk and not _reset(machine, use.initial)):
         why = "belongs to a running node" if use.running else "holds an earlier node's state and cannot be reset"
         raise ConfigurationError(f"this {type(machine).__name__} {why}", next_step="give each Node a new state machine")
     use.running = True

@@ -11,6 +11,7 @@ import msgspec
 
 from ...base.errors import CommandInvalid, ConfigurationError
 from .fields import Fields
+from .protocols import takes_context
 
 T = TypeVar("T")
 
@@ -95,7 +96,8 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
 
     Raises :class:`ConfigurationError` if the annotations cannot be resolved, rather than decode commands as dicts.
     """
-    apply = type(machine).apply
+    # A machine that only passes commands on to a function of the application names that function.
+    apply = getattr(machine, "_annotated_apply", None) or type(machine).apply
     try:
         hints = get_type_hints(apply)
     except Exception as error:
@@ -104,7 +106,8 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
             next_step="define the types at module level, or pass commands= and results=",
         ) from error
     parameters = list(inspect.signature(apply).parameters)
-    command = hints.get(parameters[3], Any) if len(parameters) > 3 else Any
+    place = 2 if takes_context(machine) else 3
+    command = hints.get(parameters[place], Any) if len(parameters) > place else Any
     return MsgpackCodec(_concrete(command)), MsgpackCodec(_concrete(hints.get("return", Any)))
 
 

@@ -25,7 +25,10 @@ from ...base.errors import ConfigurationError, TransportError
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
+_VERSION_HEAD = b"fpv" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
+MACHINES_LEVEL = 6
+"""The feature level that machines on disk and versions of machines need."""
 SNAPSHOT_MAGIC = b"fpm"
 """How the snapshot of an application's state machine starts, in every format version."""
 
@@ -73,6 +76,8 @@ class Status(IntEnum):
     """The entry did not come from ``Node.propose``, or is listed in ``skip_entries``."""
     RESULT_LOST = 4
     """The proposal was applied, but its result is unavailable."""
+    REJECTED = 5
+    """A machine on disk rolled the command back."""
 
 
 class ApplyResult(NamedTuple):
@@ -105,6 +110,15 @@ def decode_envelope(data: bytes) -> Envelope | None:
         return _envelopes.decode(memoryview(data)[4:])
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
+
+
+def encode_version(version: int) -> bytes:
+    """The entry that raises the version of the application's machine. It needs ``MACHINES_LEVEL``."""
+    return _VERSION_HEAD + version.to_bytes(4)
+
+
+def decode_version(data: bytes) -> int | None:
+    return int.from_bytes(data[4:]) if len(data) == 8 and data[:4] == _VERSION_HEAD else None
 
 
 def wrap(entry: bytes, dispensable: list[str]) -> bytes:

@@ -11,25 +11,30 @@ from ...base.errors import NotFound
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.node.loop import RaftLoop
 from ..connection import LocalConnection
+from .applying import ProposalApplier
 from .envelope import decode_envelope
-from .machine import EmbeddedMachine
 from .values import LogEntry
 from .watch import Watch
 
 C = TypeVar("C")
 
+LOAD_PAUSE_S = 0.05
+
 
 async def follow(
-    loop: RaftLoop, watch: Watch, connection: LocalConnection, machine: EmbeddedMachine[C, Any] | None, start: int
+    loop: RaftLoop, watch: Watch, connection: LocalConnection, machine: ProposalApplier[C, Any] | None, start: int
 ) -> AsyncGenerator[LogEntry[C], None]:
     """Yield the applied commands from index ``start`` until the node stops. See :meth:`Node.entries`."""
     applier, at = loop.applier, max(start, 1)
     while not watch.ended:
+        if applier.loading:  # Until the load ends, the machine cannot tell which entries took effect.
+            await watch.leadership_changed(within_s=LOAD_PAUSE_S)
+            continue
         page = await connection.ask(GetEntries(after_index=at - 1))
         if page.first_index > at:
             raise _compacted(f"the entries before {page.first_index} were compacted, and {at} was requested")
         for entry in page.entries:
-            if entry.index > applier.last_applied:
+            if entry.index > applier.last_applied or applier.loading:
                 break
             at = entry.index + 1
             if machine is not None and (found := _applied(machine, entry)) is not None:
@@ -40,7 +45,7 @@ async def follow(
             await asyncio.sleep(0)  # Reading a page from memory never yields to the event loop, so yield here.
 
 
-def _applied(machine: EmbeddedMachine[C, Any], entry: Entry) -> LogEntry[C] | None:
+def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:
     envelope = decode_envelope(entry.data) if entry.kind == EntryKind.EMBEDDED else None
     if envelope is None:
         return None

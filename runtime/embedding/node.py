@@ -30,10 +30,13 @@ from ..config.extensions import Extensions, Platform, own_thread
 from ..process.starting import Patience
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of, fields_of
+from .disk.driver import DiskDriver
+from .disk.state import DiskState
 from .envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
 from .following import follow
 from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
-from .machine import EmbeddedMachine, StateMachine
+from .machine import EmbeddedMachine
+from .protocols import AnyMachine, DiskStateMachine
 from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
 from .submitting import check_id
@@ -56,9 +59,9 @@ class Node(Generic[C, R]):
     """A cluster node in this process. Enter it once with ``async with``; it runs on that event loop.
 
     ``settings`` is a :class:`NodeSettings` or the path of a configuration file, which may also define resources.
-    ``machine`` is your :class:`StateMachine` in its initial state; one that an earlier node used is reset to its
-    initial snapshot. ``commands`` and ``results`` are its codecs, by default msgpack for the types in the annotations
-    of ``apply``. Opening the log blocks the loop. Methods may be called from any event loop in the process.
+    ``machine`` is a :class:`DiskStateMachine`, or a :class:`StateMachine` in its initial state; one that an earlier
+    node used is reset to its initial snapshot. ``commands`` and ``results`` are its codecs, by default msgpack for the
+    types in the annotations of ``apply``. Methods may be called from any event loop in the process.
 
     If the disk or the state machine fails, the node stops and pending calls fail. The error is raised by
     :meth:`stopped`, by later calls, and on leaving ``async with``.
@@ -79,7 +82,7 @@ class Node(Generic[C, R]):
     def __init__(
         self,
         settings: NodeSettings | Path | str,
-        machine: StateMachine[C, R],
+        machine: AnyMachine[C, R],
         *,
         outbox: Outbox | None = None,
         commands: Codec[C] | None = None,
@@ -93,7 +96,7 @@ class Node(Generic[C, R]):
     def __init__(
         self,
         settings: NodeSettings | Path | str,
-        machine: StateMachine[C, R] | None = None,
+        machine: AnyMachine[C, R] | None = None,
         *,
         outbox: Outbox | None = None,
         commands: Codec[C] | None = None,
@@ -112,13 +115,16 @@ class Node(Generic[C, R]):
         self._retention = checked_retention(retention)
         self._lease_reads = lease_reads
         self._outbox = outbox
-        self._machine: EmbeddedMachine[C, R] | None = None
+        self._machine: EmbeddedMachine[C, R] | DiskState[C, R] | None = None
         if machine is not None:
             check_methods(machine)
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
-            self._machine = EmbeddedMachine(machine, self._commands, self._results, skip_entries)
+            if isinstance(machine, DiskStateMachine):
+                self._machine = DiskState(machine, self._commands, self._results, skip_entries)
+            else:
+                self._machine = EmbeddedMachine(machine, self._commands, self._results, skip_entries)
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
         self._user_machine = machine
@@ -164,7 +170,7 @@ class Node(Generic[C, R]):
             )
         outbox = self._outbox
         extensions = Extensions(
-            machine=self._machine,
+            machine=DiskDriver(self._machine) if isinstance(self._machine, DiskState) else self._machine,
             lease_reads=self._lease_reads,
             platform=self._platform,
             runtime=self._runtime,
@@ -179,7 +185,7 @@ class Node(Generic[C, R]):
         patience = self._patience = Patience(0 if is_in_use_here(configuration.node.data_dir) else self._start_wait_s)
         try:
             async with self._starting:
-                make = partial(RunningNode, configuration, extensions, timeout_s=TIMEOUT_S)
+                make = partial(RunningNode.open, configuration, extensions, self._machine, TIMEOUT_S)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
                 if outbox is not None:
@@ -258,7 +264,7 @@ class Node(Generic[C, R]):
 
         Raises :class:`CommandInvalid`, :class:`OperationIdReused` or :class:`OperationIdExpired` (refused);
         :class:`NoLeader`, :class:`Busy` or :class:`LeadershipLost` (not applied, safe to retry);
-        :class:`OutcomeUnknown`; :class:`ResultLost`; or the error that stopped the node.
+        :class:`OutcomeUnknown`; :class:`ResultLost`; :class:`ProposalRejected`; or the error that stopped the node.
         """
         running = self._running
         if self._machine is None:
@@ -275,7 +281,7 @@ class Node(Generic[C, R]):
     @on_owner_loop
     async def read(
         self,
-        query: Callable[[], T],
+        query: Callable[[], T] | Callable[[Any], T],
         *,
         consistency: str = "linearizable",
         timeout_s: Duration | None = None,
@@ -287,23 +293,34 @@ class Node(Generic[C, R]):
         leader's lease, if ``lease_reads`` is set. ``stale`` reads the local state, at most ``status.age_s`` old. The
         query must not block or modify the state. Its exceptions propagate to the caller.
 
+        With a machine on disk, the call is ``query(view)``, and runs on another thread.
+
         Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
         """
+        return (await self._read(query, consistency, optional_seconds(timeout_s, timeout), with_index=False))[0]
+
+    async def _read(
+        self, query: Callable[..., T], consistency: str, given_s: float | None, *, with_index: bool
+    ) -> tuple[T, int]:
         running = self._running
+        reads, applier, disk = running.server.service.reads, running.server.applier, running.server.disk_machine
         if consistency not in _CONSISTENCIES:
             raise ConfigurationError(
                 f"unknown consistency {consistency!r}", next_step="one of: " + ", ".join(Consistency)
             )
-        given_s = optional_seconds(timeout_s, timeout)
         within_s = TIMEOUT_S if given_s is None else given_s
         why = "no answer"
         try:
             async with asyncio.timeout(within_s) as limit:
                 while True:
                     try:
-                        return await running.server.service.reads.ask(query, Consistency(consistency))
+                        if disk is None:
+                            return await reads.ask(lambda: (query(), applier.last_applied), Consistency(consistency))
+                        await reads.ask(lambda: None, Consistency(consistency))
+                        why = "its query has not finished"
+                        return await disk.reads.ask(query, with_index=with_index)
                     except NotLeader as error:
-                        why = error.message
+                        why = applier.stalled or error.message
                     running.check()
                     await running.watch.leadership_changed(within_s=READ_PAUSE_S)
         except TimeoutError as error:
@@ -314,15 +331,27 @@ class Node(Generic[C, R]):
                 next_step='retry, or use consistency="stale"',
             ) from error
 
+    @on_owner_loop
     async def read_with_index(
-        self, query: Callable[[], T], *, consistency: str = "linearizable", timeout_s: Duration | None = None
+        self,
+        query: Callable[[], T] | Callable[[Any], T],
+        *,
+        consistency: str = "linearizable",
+        timeout_s: Duration | None = None,
     ) -> tuple[T, int]:
         """As :meth:`read`, but also return the index of the last log entry that the state includes.
 
         ``entries(index + 1)`` continues exactly from there. ``query`` must return a copy, since the state moves on.
         """
-        applier = self._running.server.loop.applier
-        return await self.read(lambda: (query(), applier.last_applied), consistency=consistency, timeout_s=timeout_s)
+        return await self._read(query, consistency, optional_seconds(timeout_s), with_index=True)
+
+    @on_owner_loop
+    async def snapshot(self) -> int:
+        """Take a snapshot of what this node has applied, and compact its log. Returns the snapshot's index.
+
+        A machine on disk is only synced. Raises :class:`SnapshotFailed` or :class:`StorageError`.
+        """
+        return await self._running.snapshot()
 
     def lead(
         self,
@@ -349,7 +378,7 @@ class Node(Generic[C, R]):
     @on_owner_loop
     async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
         """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state has no time limit."""
-        await self.read(lambda: None)  # The read waits until any election in progress has ended.
+        await self.read(lambda *view: None)  # The read waits until any election in progress has ended.
         return await save_from_node(self._running.connection.ask, path, overwrite)
 
     # -- members ------------------------------------------------------------------------------------

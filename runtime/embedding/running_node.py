@@ -6,30 +6,50 @@ import asyncio
 import os
 import weakref
 from pathlib import Path
+from typing import Any
 
-from ...base.errors import FencepostError, TransportError
+from ...base.errors import FencepostError, SnapshotFailed, TransportError
 from ...base.forks import reset_signals_in_children
+from ...raft.core.events import TakeSnapshot
 from ..config.extensions import Extensions
 from ..config.settings import NodeConfiguration
 from ..connection import LocalConnection
 from ..node import Server
 from ..process.starting import Patience
-from .machine import EmbeddedMachine
+from .applying import ProposalApplier
 from .submitting import Submissions
 from .watch import Watch
 
-_STARTED: weakref.WeakSet[RunningNode] = weakref.WeakSet()
+SNAPSHOT_POLL_S = 0.02
+
+_STARTED: weakref.WeakSet[Server] = weakref.WeakSet()
 
 
 class RunningNode:
     """A started embedded node. It may be used only on the event loop that created it."""
 
-    def __init__(self, configuration: NodeConfiguration, extensions: Extensions, *, timeout_s: float) -> None:
+    @classmethod
+    async def open(
+        cls,
+        configuration: NodeConfiguration,
+        extensions: Extensions,
+        machine: ProposalApplier[Any, Any] | None,
+        timeout_s: float,
+    ) -> RunningNode:
         """Open the data directory and read the log. Raises the same errors as :class:`Server`."""
         reset_signals_in_children()
+        server = Server(configuration, extensions=extensions, loads_later=True)
+        _STARTED.add(server)
+        try:
+            await server.load()
+        except BaseException:
+            _STARTED.discard(server)
+            raise
+        return cls(server, machine, timeout_s)
+
+    def __init__(self, server: Server, machine: ProposalApplier[Any, Any] | None, timeout_s: float) -> None:
         event_loop = asyncio.get_running_loop()
-        self.server = Server(configuration, extensions=extensions)
-        machine = extensions.machine if isinstance(extensions.machine, EmbeddedMachine) else None
+        self.server = server
         self.watch = Watch(self.server.loop, self.server.directory.incarnation, machine)
         self.server.loop.observe(self.watch)
         self.server.transport.on_removed = self.watch.note_removal
@@ -37,11 +57,28 @@ class RunningNode:
         self.submissions = Submissions(self.server, self.connection, event_loop, timeout_s=timeout_s)
         self._guard: asyncio.Task[None] | None = None
         self.server.closers.append(self._end_submissions)
-        _STARTED.add(self)
 
     async def start(self, patience: Patience) -> None:
+        if self.server.disk_machine is not None:  # A state that is refused must keep the node from joining its peers.
+            await self.server.disk_machine.opened
+            self.raise_if_failed()
         await self.server.start(patience)
         self._guard = asyncio.create_task(self._when_failed(), name="fencepost-embedding")
+
+    async def snapshot(self) -> int:
+        """See :meth:`Node.snapshot`."""
+        loop, keeper = self.server.loop, self.server.snapshots
+        index = loop.applier.last_applied
+        keeper.forget_failure()
+        while (covered := loop.raft.snapshot.last_index if loop.raft.snapshot else 0) < index:
+            self.check()
+            if keeper.failure is not None:
+                raise keeper.failure
+            if loop.applier.stalled:
+                raise SnapshotFailed(loop.applier.stalled)
+            loop.feed(TakeSnapshot(loop.now()))
+            await self.watch.leadership_changed(within_s=SNAPSHOT_POLL_S)
+        return covered
 
     async def _when_failed(self) -> None:
         failure = await asyncio.shield(self.server.loop.failed)
@@ -72,7 +109,7 @@ class RunningNode:
 
 def is_in_use_here(data_dir: Path) -> bool:
     """Whether a node of this process has the directory and is not closing, so that waiting for it would be in vain."""
-    paths = [node.server.directory.path for node in list(_STARTED) if not node.server.closing.begun]
+    paths = [server.directory.path for server in list(_STARTED) if not server.closing.begun]
     return os.path.realpath(data_dir) in map(os.path.realpath, paths)
 
 

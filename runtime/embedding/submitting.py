@@ -19,6 +19,7 @@ from ...base.errors import (
     OperationIdReused,
     Outcome,
     OutcomeUnknown,
+    ProposalRejected,
     ResultLost,
     all_errors,
 )
@@ -228,6 +229,8 @@ def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
         raise OperationIdExpired(applied.detail)
     if applied.status == Status.INVALID:
         raise CommandInvalid(applied.detail)
+    if applied.status == Status.REJECTED:
+        raise ProposalRejected(applied.detail)
     if applied.status == Status.RESULT_LOST:
         raise ResultLost(f"applied {where}, but {applied.detail}")
     try:

@@ -11,14 +11,14 @@ from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role, RoleChange
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
-from .machine import EmbeddedMachine
+from .applying import ProposalApplier
 from .values import Leadership
 
 
 class Watch(LoopObserver):
     """Wakes tasks that wait for a change. They read the state themselves, so no events pile up for a slow task."""
 
-    def __init__(self, loop: RaftLoop, incarnation: int, machine: EmbeddedMachine[Any, Any] | None) -> None:
+    def __init__(self, loop: RaftLoop, incarnation: int, machine: ProposalApplier[Any, Any] | None) -> None:
         self._machine = machine
         self._loop = loop
         self._incarnation = incarnation

@@ -42,10 +42,13 @@ from .base.errors import (
     OperationIdReused as OperationIdReused,
     Outcome as Outcome,
     OutcomeUnknown as OutcomeUnknown,
+    ProposalRejected as ProposalRejected,
     ResourceUnavailable as ResourceUnavailable,
     ResultLost as ResultLost,
     ScopeHeld as ScopeHeld,
+    SnapshotFailed as SnapshotFailed,
     StaleLeader as StaleLeader,
+    StateMismatch as StateMismatch,
     StorageError as StorageError,
     TlsFailed as TlsFailed,
     TokenMissing as TokenMissing,
@@ -87,7 +90,11 @@ from .runtime.application.effects import Effect as Effect
 from .runtime.application.ending import Ending as Ending
 from .runtime.embedding.envelope import ProposalRetention as ProposalRetention, Retention as Retention
 from .runtime.application.handle import Handle as Handle
-from .runtime.embedding.machine import StateMachine as StateMachine
+from .runtime.embedding.protocols import (
+    ApplyContext as ApplyContext,
+    DiskStateMachine as DiskStateMachine,
+    StateMachine as StateMachine,
+)
 from .runtime.embedding.node import Node as Node
 from .runtime.application.outbox import Outbox as Outbox
 from .runtime.embedding.settings import NodeSettings as NodeSettings

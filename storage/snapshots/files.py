@@ -41,6 +41,9 @@ SUFFIX = ".snapshot"
 HEADER_BYTES_MAX = 1 << 24
 """A longer header is treated as corruption and is not read into memory."""
 
+UNSYNCED_BYTES_MAX = 16 << 20
+"""A large snapshot is synced as it is written. One long sync at its end would stall the log's writes to that disk."""
+
 _HEADER = Struct(">8sHIIQ16sQQQQQII")
 _CHECK = Struct(">I")
 
@@ -192,13 +195,16 @@ class Draft:
         self._disk = disk
         self._path = path
         self._owner = owner
-        self._contents_at = self._end = header_bytes(label)
+        self._contents_at = self._end = self._synced = header_bytes(label)
         with disk_errors("creating", path):
             self._file = create_anew(disk, path)
 
     def append(self, data: bytes) -> None:
         with disk_errors("writing", self._path):
             self._end += write_fully(self._file, self._end, [data])
+            if self._end - self._synced >= UNSYNCED_BYTES_MAX:
+                self._file.sync()
+                self._synced = self._end
         self.size_bytes += len(data)
         self.checksum = int(google_crc32c.extend(self.checksum, data))
 

@@ -45,7 +45,8 @@ RECEIVING = "receiving" + TEMPORARY
 
 
 class FileSnapshotStore:
-    """A :class:`~fencepost.raft.ports.SnapshotStore` in a data directory. Only ``newest`` is thread-safe.
+    """A :class:`~fencepost.raft.ports.SnapshotStore` in a data directory. Only ``newest`` and ``body`` are
+    thread-safe.
 
     After a write or sync fails, every later write raises the same error. A full disk is the exception: the partial file
     and the older snapshots are removed, and the call may be retried.
@@ -142,6 +143,10 @@ class FileSnapshotStore:
 
     def contents(self, snapshot: Snapshot) -> Iterator[bytes]:
         return verified(self._disk, self._find(snapshot), self._volumes)
+
+    def body(self, snapshot: Snapshot) -> Iterator[bytes]:
+        """The contents without the volumes. Raises :class:`NotFound` once the snapshot has been deleted."""
+        return _body(self._disk, self._find(snapshot))
 
     def store_chunk(self, snapshot: Snapshot, offset: int, data: bytes) -> int:
         """See ``SnapshotStore.store_chunk``. If the disk is full, the partial snapshot is discarded."""

@@ -354,7 +354,7 @@ LIMITS = {
             "Oldest ids forgotten",
         ),
         ("runtime.embedding.envelope:Retention.seconds", "Default `ProposalRetention.seconds`", "Oldest ids forgotten"),
-        ("runtime.embedding.machine:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
+        ("runtime.embedding.applying:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
     ],
     "Clients and the command line": [
         ("transport.client.endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),

@@ -23,6 +23,7 @@ from fencepost.raft.core.messages import (
     ReadIndexResponse,
     RequestVote,
     RequestVoteResponse,
+    SnapshotWanted,
     StateDigest,
     TimeoutNow,
 )
@@ -62,6 +63,7 @@ MESSAGES: list[Message] = [
     ReadIndexResponse(3, 9, 41),
     ClockQuery(5),
     ClockReading(5, 1_700_000_000_000_000_000),
+    SnapshotWanted(3, 40),
     StateDigest(2000, [MachineDigest(2, bytes(range(9))), MachineDigest(3, b"")]),
 ]
 

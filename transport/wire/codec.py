@@ -47,6 +47,8 @@ class FrameType(IntEnum):
     """This frame type is sent only to peers that announced support for it in the handshake."""
     CLOCK_QUERY = 28
     CLOCK_READING = 29
+    SNAPSHOT_WANTED = 30
+    """From feature level 6."""
     SUBMIT = 32
     PROPOSE = 33
     ANSWER = 34
@@ -189,6 +191,7 @@ _MESSAGE_TYPES: dict[type[Any], FrameType] = {
     messages.StateDigest: FrameType.STATE_DIGEST,
     messages.ClockQuery: FrameType.CLOCK_QUERY,
     messages.ClockReading: FrameType.CLOCK_READING,
+    messages.SnapshotWanted: FrameType.SNAPSHOT_WANTED,
 }
 
 _BODIES: dict[int, Any] = {

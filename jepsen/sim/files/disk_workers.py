@@ -71,6 +71,9 @@ class SimRunner(DiskWorker):
         self._jobs.append((work, done))
         self._next()
 
+    def stop(self) -> None:
+        """An idle simulated thread holds nothing."""
+
     async def close(self) -> None:
         self.thread.die()
 

@@ -31,10 +31,10 @@ class ApplyBacklog:
         reader: Callable[[], LogReader],
         *,
         applied: Callable[[list[Entry], Budget], None],
-        take: Callable[[Snapshot], None],
+        take: Callable[[Snapshot, bool], None],
     ) -> None:
         """``applied(entries, budget)`` applies as many entries as the time budget allows, at least one, and notifies
-        the observers. ``take(label)`` takes a snapshot of the current state."""
+        the observers. ``take(label, whole)`` takes a snapshot of the current state."""
         self._reader = reader
         self._raft = loop.raft
         self._applier = loop.applier
@@ -44,6 +44,9 @@ class ApplyBacklog:
         self._apply_to = 0
         self._due: Snapshot | None = None
         """A requested snapshot. Applying pauses at its last index until the snapshot has been taken."""
+        self._due_whole = False
+        self._background = loop.applier.background
+        self._awaiting_rest: list[Callable[[], None]] = []
         self._ready: list[Entry] = []
         """Entries that were read from disk and are not yet applied."""
         self._reading_from = 0
@@ -58,13 +61,31 @@ class ApplyBacklog:
             if not self._scheduled:
                 self._advance()
 
-    def snapshot(self, label: Snapshot) -> None:
+    def snapshot(self, label: Snapshot, whole: bool) -> None:
         """Take a snapshot when the applied index is exactly ``label.last_index``."""
         applied = self._applier.last_applied
         if not applied <= label.last_index <= max(self._apply_to, applied):
             raise AssertionError(f"snapshot of {label.last_index} requested, but {applied} is applied")
-        self._due = label
+        self._due, self._due_whole = label, whole
         self._take_due()
+
+    def when_at_rest(self, callback: Callable[[], None]) -> None:
+        """Call back once all machines are at the applied index, so that their state can be captured."""
+        self._awaiting_rest.append(callback)
+        self._take_due()
+
+    def resume(self) -> None:
+        """Go on after the background machine has finished its work."""
+        self._take_due()
+        self._continue()
+
+    @property
+    def is_too_long(self) -> bool:
+        """Whether new proposals would wait for over an election timeout, or for ever, behind the committed ones."""
+        if self._applier.stalled or self._background is None:
+            return bool(self._applier.stalled)
+        waiting = self._apply_to - self._applier.last_applied
+        return waiting * self._background.entry_ns > self._raft.options.election_timeout
 
     def restored(self) -> None:
         """Note that a received snapshot has replaced the state."""
@@ -77,13 +98,21 @@ class ApplyBacklog:
 
     def _advance(self) -> None:
         first, last = self._applier.last_applied + 1, self._limit()
-        if first > last or self._budget.spent:
+        background = self._background
+        if first > last or self._budget.spent or self._applier.stalled or (background and background.busy):
             return
         entries = self._next(first, min(last, first + PIECE_ENTRIES - 1))
         if not entries:
             return  # The entries are still being read from disk.
         if entries[0].index != first or entries[-1].index > last:
             raise AssertionError(f"asked to apply {first} to {last}, and got {entries[0].index} to {entries[-1].index}")
+        if background is not None:
+            if background.staged_index < first:
+                to_point = -first % self._applier.point_entries + 1
+                background.stage(entries[:to_point], ends_at_point=len(entries) >= to_point)
+                if background.busy:
+                    return
+            entries = entries[: background.staged_index + 1 - first]
         with self._budget:
             self._applied(entries, self._budget)
         del self._ready[: self._applier.last_applied + 1 - first]
@@ -106,10 +135,16 @@ class ApplyBacklog:
         return self._apply_to if self._due is None else min(self._apply_to, self._due.last_index)
 
     def _take_due(self) -> None:
-        due = self._due
+        due, background = self._due, self._background
+        if background is not None and (background.busy or background.staged_index > self._applier.last_applied):
+            return
+        if self._applier.stalled:
+            return  # The entry that could not be applied may have changed a part of the state.
+        while self._awaiting_rest:
+            self._awaiting_rest.pop(0)()
         if due is not None and due.last_index == self._applier.last_applied:
             self._due = None
-            self._take(due)
+            self._take(due, self._due_whole)
 
     # -- reading -----------------------------------------------------------------------------------
 
@@ -128,6 +163,8 @@ class ApplyBacklog:
         """Prefetch entries from ``first`` on, if they are only on disk."""
         last = min(self._apply_to, self._raft.log.window_start - 1, first + CHUNK_ENTRIES - 1)
         if self._reading_from or len(self._ready) > CHUNK_ENTRIES // 2 or first > last:
+            return
+        if sum([len(entry.data) for entry in self._ready]) > CHUNK_BYTES:
             return
         self._reading_from = first
         self._reader().read(first, last, CHUNK_BYTES, self._was_read)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from itertools import groupby
+from itertools import chain, groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from ....base.errors import UnknownEntry
+from ....base.errors import SnapshotFailed, UnknownEntry
 from ...core.contents import Contents, Volume
 from ...core.entry import Entry, EntryKind
 from ...ports import Machine
@@ -76,6 +76,42 @@ class LevelAwareMachine(Protocol):
         """
 
 
+class CannotApply(Exception):
+    """A machine cannot apply an entry that other nodes may be able to. See :attr:`Applier.stalled`."""
+
+
+class Captured(NamedTuple):
+    """The state at one index. The contents may be read once, on any thread, until ``release`` is called."""
+
+    contents: Iterable[bytes]
+    whole: bool = True
+    """See ``RaftState.snapshot_is_whole``."""
+    release: Callable[[], None] = lambda: None
+
+
+OnCaptured = Callable[[Captured | SnapshotFailed], None]
+
+
+@runtime_checkable
+class BackgroundMachine(Protocol):
+    """A machine that works on a thread, and keeps its state in files of its own.
+
+    Entries are *staged* on that thread first. The machine's ``apply`` then only hands out their results.
+    """
+
+    busy: bool
+    """Whether the thread is changing the state. When that ends, the machine calls ``ApplyBacklog.resume``."""
+    staged_index: int
+    entry_ns: float
+    """How long staging one entry has recently taken."""
+
+    def stage(self, entries: list[Entry], *, ends_at_point: bool) -> None:
+        """Stage at least the first of these entries, of any kinds. At a point, the state's digest will be asked for."""
+
+    def capture(self, whole: bool, done: OnCaptured) -> None:
+        """Make the state durable and capture it. Unless it must be ``whole``, the machine's files are left out."""
+
+
 class PreparedState(NamedTuple):
     """The decoded and verified state of all machines in a snapshot."""
 
@@ -103,9 +139,14 @@ class Applier:
         self._all |= {int(kind): machine for kind, machine in machines.items()}
         embedded: object = machines.get(EntryKind.EMBEDDED)
         self.check_proposal = embedded.check_proposal if isinstance(embedded, CheckingMachine) else None
+        self.background = embedded if isinstance(embedded, BackgroundMachine) else None
         self._activate()
         self.last_applied = 0
-        self._point_entries = point_entries
+        self.stalled = ""
+        """Why this node applies nothing until a restart or a snapshot helps. It still votes and stores entries."""
+        self.loading = ""
+        """Says so while a background machine has yet to reach ``last_applied``, because it loads a snapshot."""
+        self.point_entries = point_entries
         self._points: list[tuple[int, Digests]] = []
 
     def _at_level(self, level: int) -> dict[int, Machine]:
@@ -133,16 +174,19 @@ class Applier:
         return result
 
     def apply(self, entries: list[Entry]) -> list[Any]:
-        """Apply the entries after ``last_applied``. Returns one result each, None for Raft's own entries."""
-        first, every = entries[0].index, self._point_entries
-        points = range(first + -first % every, entries[-1].index + 1, every)
-        if not points:
-            return self._apply_all(entries)
+        """Apply the entries after ``last_applied``. Returns one result each, None for Raft's own entries.
+
+        There are fewer results if the node has stalled.
+        """
+        first, every = entries[0].index, self.point_entries
         results: list[Any] = []
-        for point in points:
-            results += self._apply_all(entries[len(results) : point - first + 1])
-            self._points.append((point, self.digests()))
-        results += self._apply_all(entries[len(results) :])
+        try:
+            for point in range(first + -first % every, entries[-1].index + 1, every):
+                self._apply_all(entries[len(results) : point - first + 1], results)
+                self._points.append((point, self.digests()))
+            self._apply_all(entries[len(results) :], results)
+        except CannotApply as error:
+            self.stalled = str(error)
         return results
 
     def digests(self) -> Digests:
@@ -154,8 +198,7 @@ class Applier:
         points, self._points = self._points, []
         return points
 
-    def _apply_all(self, entries: list[Entry]) -> list[Any]:
-        results: list[Any] = []
+    def _apply_all(self, entries: list[Entry], results: list[Any]) -> None:
         for kind, run in groupby(entries, _KIND):
             if (machine := self._batching.get(kind)) is not None:
                 try:
@@ -164,7 +207,6 @@ class Applier:
                     self.last_applied = max(self.last_applied, machine.last_applied)
             else:
                 self._apply_each(run, results.append)
-        return results
 
     def _apply_each(self, entries: Iterable[Entry], append: Callable[[Any], None]) -> None:
         for entry in entries:
@@ -182,12 +224,34 @@ class Applier:
                 )
             self.last_applied = entry.index
 
-    def capture(self) -> Contents:
-        """Capture all machines now. The snapshot contents may be consumed later, on another thread."""
+    def capture_then(self, whole: bool, done: OnCaptured) -> None:
+        """Capture the present state, and call ``done`` once it can be read. Nothing may be staged beyond it."""
+        if self.background is None:
+            try:
+                outcome: Captured | SnapshotFailed = Captured(self.capture())
+            except SnapshotFailed as error:
+                outcome = error
+            return done(outcome)
+        own: list[Iterable[bytes]] = []
+        contents = self.capture(chain.from_iterable(own))
+
+        def captured(part: Captured | SnapshotFailed) -> None:
+            if isinstance(part, Captured):
+                own.append(part.contents)
+                part = part._replace(contents=contents)
+            done(part)
+
+        return self.background.capture(whole, captured)
+
+    def capture(self, embedded: Iterable[bytes] | None = None) -> Contents:
+        """Capture all machines now. The snapshot contents may be consumed later, on another thread.
+
+        ``embedded`` takes the place of the embedded machine's snapshot.
+        """
         volumes: list[Volume] = []
         sections = []
         for kind, machine in self._machines.items():
-            chunks = machine.snapshot()
+            chunks = embedded if embedded is not None and kind == EntryKind.EMBEDDED else machine.snapshot()
             if isinstance(chunks, Contents):
                 volumes += chunks.volumes
                 chunks = chunks.body
@@ -214,7 +278,7 @@ class Applier:
             if isinstance(machine, PreparingMachine):
                 machine.adopt(prepared.by_kind[kind])
         self._activate()
-        self.last_applied = last_index
+        self.last_applied, self.stalled = last_index, ""
 
 
 def _read(machine: Machine, volumes: Iterable[Volume], chunks: Iterator[bytes]) -> Any:

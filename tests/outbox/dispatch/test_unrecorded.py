@@ -11,7 +11,7 @@ from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.state import EVENTS_KEPT
 from fencepost.raft.node.loop import RaftLoop
-from fencepost.runtime.assembly import Settings
+from fencepost.runtime.ports import Settings
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from ...world import ResourceSpec, World

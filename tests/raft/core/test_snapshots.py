@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from fencepost.base.units import SECOND
@@ -275,11 +277,16 @@ def test_leader_keeps_the_entries_after_a_snapshot_being_sent() -> None:
     node.settle()
     node.acknowledge("n2", 31)
     taken(node)
-    assert node.raft.log.previous_index == 29
+    assert node.raft.log.previous_index == 10  # n3 has yet to receive the entries after its snapshot.
+    node.propose(*[b"x"] * 5)
+    node.settle()
+    node.acknowledge("n3", 36)
+    taken(node)
+    assert node.raft.log.previous_index == 34
 
 
 def test_unresponsive_follower_does_not_block_compaction() -> None:
-    node = SingleNode(term=1, log=entries(*[1] * 10), commit_index=10, options=EVERY_FIVE)
+    node = SingleNode(term=1, log=entries(*[1] * 10), commit_index=10, options=replace(EVERY_FIVE, chunk_bytes=4))
     node.become_leader()
     node.acknowledge("n2", 11)
     taken(node)

@@ -114,7 +114,7 @@ class Witness:
         self.seen.append(f"adopt {snapshot.last_index}")
         self.applier.last_applied = snapshot.last_index
 
-    def take(self, label: Snapshot) -> None:
+    def take(self, label: Snapshot, whole: bool) -> None:
         self.seen.append(f"take {label.last_index} with {self.applier.last_applied} applied")
 
     def settled(self, snapshot: Snapshot) -> None: ...

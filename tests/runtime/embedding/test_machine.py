@@ -16,6 +16,7 @@ from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatU
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.machines import PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
+from fencepost.runtime.embedding.applying import RESULT_BYTES_MAX
 from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
 from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.envelope import (
@@ -26,7 +27,7 @@ from fencepost.runtime.embedding.envelope import (
     decode_result,
     encode_envelope,
 )
-from fencepost.runtime.embedding.machine import RESULT_BYTES_MAX, EmbeddedMachine
+from fencepost.runtime.embedding.machine import EmbeddedMachine
 
 from .support import Add, Counters
 
@@ -268,7 +269,7 @@ def test_unreadable_snapshot_leaves_state_unchanged() -> None:
     say(machine, 1, proposal("b", 1, "y"))
     for damaged, error in (
         (chunks, RuntimeError),
-        ([b"fpm\x02" + chunks[0][4:], *chunks[1:]], StorageFormatUnknown),
+        ([b"fpm\x03" + chunks[0][4:], *chunks[1:]], StorageFormatUnknown),
         ([chunks[0][:-1], *chunks[1:]], StorageCorrupt),
         ([chunks[0]], StorageCorrupt),
     ):

@@ -288,7 +288,7 @@ def test_a_leader_of_an_older_release_gets_the_plain_entry(monkeypatch):
         async with Cluster(3, machine=Counters) as cluster:
             return (await cluster.nodes[await cluster.follower()].propose(Add("a", 1))).result
 
-    monkeypatch.setattr("fencepost.runtime.embedding.machine.unwrap", lambda data: (data, None))
+    monkeypatch.setattr("fencepost.runtime.embedding.applying.unwrap", lambda data: (data, None))
     assert simulate(run()) == 1
 
 

@@ -1,0 +1,207 @@
+"""What machines in memory and on disk share: decoding, deduplicating and applying proposals."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
+
+from ...base.errors import CommandInvalid, FieldUnknown, StorageError
+from ...base.logs import get_logger
+from ...base.units import SECOND
+from ...outbox.state.codec import Command, check_command
+from ...raft.core.entry import Entry
+from .codec import Codec, dropped_fields
+from .dedupe import Ids, Remembered
+from .envelope import ApplyResult, Envelope, Status, decode_envelope, decode_version, encode_result, unwrap
+from .protocols import AnyMachine, ApplyContext, Digesting, takes_context
+
+_LOG = get_logger("fencepost.embedding")
+
+C = TypeVar("C")
+R = TypeVar("R")
+
+Executed = tuple[int, bytes, str]
+"""The :class:`Status` of a command that reached the machine, its encoded result, and an explanation."""
+
+RESULT_BYTES_MAX = 1 << 20
+"""The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
+WARN_EVERY_NS = 60 * SECOND
+"""The least cluster time between two warnings about dropped fields."""
+_IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
+_DIGEST = struct.Struct(">BQQQQ")
+_DIGEST_VERSION = 1
+
+
+class ProposalApplier(Generic[C, R]):
+    """Decodes, deduplicates and applies proposals."""
+
+    def __init__(
+        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
+    ) -> None:
+        self._machine: Any = machine
+        self._takes_context = takes_context(machine)
+        self.commands = commands
+        self._results = results
+        self.ids = Ids()
+        self.applied = 0
+        """Number of commands applied to the application's machine."""
+        self.version = 1
+        """The cluster's version of the application's machine."""
+        self._user_digest: Callable[[], bytes] | None = None
+        if isinstance(machine, Digesting):
+            self._user_digest = machine.state_digest
+        self._skipped = frozenset(skipped)
+        self._warn_at_ns = 0
+        self._tracked_from = 0
+        """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
+        self._unapplied: list[int] = []
+        """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
+
+    def check_proposal(self, data: bytes) -> bytes:
+        """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
+        data, dispensable = unwrap(data)
+        envelope = decode_envelope(data)
+        if envelope is None:
+            raise CommandInvalid("this cluster has a state machine, which only takes commands from Node.propose")
+        if envelope.operation_id:
+            check_command(Command(envelope.operation_id, "-", "-", "", b""))
+            if envelope.retention is None or min(envelope.retention) < 1:
+                raise CommandInvalid("a proposal with an id needs retention limits of at least 1")
+        try:
+            command = self.commands.decode(envelope.command)
+        except Exception as error:  # A custom codec may raise anything.
+            raise CommandInvalid(f"the state machine cannot decode the command: {short_text(error)}") from error
+        if dispensable is None:
+            return data
+        if lost := dropped_fields(self.commands, envelope.command, command).difference(dispensable):
+            raise FieldUnknown(
+                f"another node's version of the program would drop these fields: {', '.join(sorted(lost))[:1000]}",
+                next_step="upgrade every node before you set a new field",
+            )
+        return data
+
+    def apply(self, entry: Entry) -> bytes:
+        """Return the encoded :class:`ApplyResult`. If the machine or codec raises, the ids are unchanged."""
+        if not self._tracked_from:
+            self._tracked_from = entry.index
+        envelope = decode_envelope(entry.data)
+        if envelope is None and (version := decode_version(entry.data)) is not None:
+            while self.version < version:
+                self._migrate(entry, self.version + 1)
+                self.version += 1
+            return b""
+        if envelope is None or entry.index in self._skipped:
+            detail = "not proposed by an embedded node" if envelope is None else "listed in skip_entries"
+            _LOG.warning("entry_ignored", index=entry.index, reason=detail)
+            return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
+        operation_id = envelope.operation_id
+        if not operation_id or envelope.retention is None:
+            status, result, detail = self._apply(entry, envelope)
+            return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+        digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
+        known = self.ids.find(operation_id)
+        if known is not None:
+            self._unapplied.append(entry.index)
+            return encode_result(_result_of_repeat(known, digest))
+        if self.ids.is_expired(operation_id):
+            self._unapplied.append(entry.index)
+            detail = f"operation id {operation_id!r} has expired: it may have been applied before"
+            return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
+        status, result, detail = self._apply(entry, envelope)
+        record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
+        self.ids.remember(record, envelope.retention)
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+
+    def _migrate(self, entry: Entry, version: int) -> None:
+        if hasattr(self._machine, "migrate"):
+            with self._naming("migrate"):
+                self._machine.migrate(ApplyContext(entry.index, entry.term, entry.time_ns, version))
+
+    def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
+        try:
+            command = self.commands.decode(envelope.command)
+            if entry.time_ns >= self._warn_at_ns and (lost := dropped_fields(self.commands, envelope.command, command)):
+                self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
+                _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
+            if self._takes_context:
+                result = self._machine.apply(
+                    ApplyContext(entry.index, entry.term, entry.time_ns, self.version), command
+                )
+            else:
+                result = self._machine.apply(entry.index, entry.term, command)
+        except StorageError:
+            raise  # The command is not at fault.
+        except Exception as error:
+            error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
+            error.add_note(f"correct the program, or start every node with Node(..., skip_entries=[{entry.index}])")
+            raise
+        self.applied += 1
+        try:
+            data = own_bytes(self._results.encode(result))
+        except Exception as error:  # The command is already applied and cannot be undone.
+            _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
+            return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"
+        if len(data) > RESULT_BYTES_MAX:
+            detail = f"its result has {len(data)} bytes; the limit is {RESULT_BYTES_MAX} bytes"
+            return Status.RESULT_LOST, b"", detail
+        return Status.APPLIED, data, ""
+
+    def was_applied(self, index: int, envelope: Envelope) -> bool | None:
+        """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
+        if index in self._skipped:
+            return False
+        if not envelope.operation_id or envelope.retention is None:
+            return True
+        if (tracked := self._was_tracked_as_applied(index)) is not None:
+            return tracked
+        # This node received the entry as part of a snapshot, so only the id records can tell.
+        return self.ids.was_applied(envelope.operation_id, index)
+
+    def _was_tracked_as_applied(self, index: int) -> bool | None:
+        at = bisect_left(self._unapplied, index)
+        return self._unapplied[at : at + 1] != [index] if 0 < self._tracked_from <= index else None
+
+    def log_starts_at(self, index: int) -> None:
+        """Drop the entries of ``_unapplied`` that log compaction has removed."""
+        if self._unapplied and self._unapplied[0] < index:
+            self._tracked_from = index
+            del self._unapplied[: bisect_left(self._unapplied, index)]
+
+    def state_digest(self) -> bytes:
+        """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
+        head = self._own_digest(_DIGEST_VERSION)
+        with self._naming("state_digest"):
+            return head if self._user_digest is None else head + self._user_digest()
+
+    def _own_digest(self, version: int) -> bytes:
+        return _DIGEST.pack(version, self.applied, len(self.ids), self.ids.last_index, self.ids.forgotten_ns)
+
+    @contextmanager
+    def _naming(self, method: str) -> Iterator[None]:
+        """Say which of the application's methods an exception comes from, since it stops the node."""
+        try:
+            yield
+        except Exception as error:
+            error.add_note(f"in {type(self._machine).__name__}.{method}(); correct the program and start it again")
+            raise
+
+
+def own_bytes(given: bytes) -> bytes:
+    """Copy a buffer, which the application may change later. Raises TypeError for anything else, such as text."""
+    return given if type(given) is bytes else bytes(memoryview(given))
+
+
+def short_text(error: object) -> str:
+    """An application's error message, made short and encodable."""
+    return str(error)[:1000].encode(errors="backslashreplace").decode()
+
+
+def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:
+    if known.digest == digest:
+        return ApplyResult(known.status, known.index, known.term, True, known.result, known.detail)
+    detail = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"
+    return ApplyResult(Status.REUSED, known.index, known.term, False, b"", detail)

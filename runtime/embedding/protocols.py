@@ -1,0 +1,145 @@
+"""What an application implements: a state machine in memory, or one on disk."""
+
+from __future__ import annotations
+
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
+from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
+
+import msgspec
+
+C_contra = TypeVar("C_contra", contravariant=True)
+R_co = TypeVar("R_co", covariant=True)
+
+
+class ApplyContext(msgspec.Struct, frozen=True):
+    """The entry that is being applied. It is the same on every node."""
+
+    index: int
+    term: int
+    time_ns: int
+    """The entry's cluster time, in nanoseconds since the Unix epoch."""
+    version: int = 1
+    """The version of the machine that the cluster has at this entry."""
+
+
+class StateMachine(Protocol[C_contra, R_co]):
+    """Application state in memory, replicated by applying the same commands in the same order on every node.
+
+    The methods are called on the node's loop. An exception from ``apply`` stops every node at that entry, so return
+    application errors as results. ``apply`` may also take ``(context, command)``, with an :class:`ApplyContext`.
+    """
+
+    def apply(self, index: int, term: int, command: C_contra) -> R_co:
+        """Apply a committed command. Must be deterministic: no I/O, clock or randomness."""
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Return the current state as chunks of bytes.
+
+        The iterable is consumed later on another thread, so it must not refer to state that can still change. A
+        generator function is the exception: it is consumed immediately. After an exception the node goes on, without
+        compacting its log, and tries again later.
+        """
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the state with a snapshot, in the chunks that ``snapshot`` returned. An exception stops the node.
+
+        For a large state, also define ``prepare(chunks)``, which decodes on another thread without modifying the
+        machine, and a quick ``adopt(prepared)``. They are then called instead.
+        """
+
+
+@runtime_checkable
+class Digesting(Protocol):
+    """A state machine with a digest, which lets nodes detect that their states have diverged."""
+
+    def state_digest(self) -> bytes:
+        """Return a short digest of the state. It must be cheap: it is called every thousand entries."""
+
+
+class ContextMachine(Protocol[C_contra, R_co]):
+    """A :class:`StateMachine` whose ``apply`` takes a context."""
+
+    def apply(self, context: ApplyContext, command: C_contra, /) -> R_co: ...
+
+    def snapshot(self) -> Iterable[bytes]: ...
+
+    def restore(self, chunks: Iterable[bytes]) -> None: ...
+
+
+class DiskStateMachine(ABC, Generic[C_contra, R_co]):
+    """The base class of a state that outlives the process. The node goes on from what it has applied.
+
+    Beside its state, the machine stores the node's *bookmarks*. A bookmark is opaque bytes under a log index, and holds
+    the position and the results of one batch of commands.
+
+    The node calls all methods except :meth:`view` on one thread of their own. An exception stops the node, except where
+    a method says otherwise. Raise :class:`OSError` or :class:`StorageError` if the disk is full or has failed.
+    """
+
+    @abstractmethod
+    def open(self) -> Iterable[bytes]:
+        """Open or create the state, and return its bookmarks in the order of their indexes."""
+
+    @abstractmethod
+    def apply(self, context: ApplyContext, command: C_contra) -> R_co:
+        """Apply a command in the transaction of the current batch, and begin one if needed. Must be deterministic.
+
+        For a business error, undo the command's own changes and raise :class:`ProposalRejected`.
+        """
+
+    @abstractmethod
+    def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
+        """Store the bookmark, delete those with indexes below ``keep_from``, and commit the batch, all atomically.
+
+        No sync is needed: a crash may lose the last batches, but never a part of one.
+        """
+
+    @abstractmethod
+    def sync(self) -> None:
+        """Make all committed batches durable."""
+
+    @abstractmethod
+    def view(self) -> AbstractContextManager[Any]:
+        """Give what a query of ``Node.read`` gets: the committed state, fixed from the moment of entering.
+
+        It is called on other threads, also during a batch, but never during :meth:`restore` or :meth:`close`. An
+        exception fails only the read.
+        """
+
+    @abstractmethod
+    def snapshot(self) -> AbstractContextManager[Iterable[bytes]]:
+        """Give the committed state, fixed from the moment of entering, as chunks of about a megabyte at most.
+
+        Entering should be quick. Another thread reads the chunks while further batches are applied. Several snapshots
+        can be open, but none during :meth:`restore` or :meth:`close`. An exception fails only the snapshot.
+        """
+
+    @abstractmethod
+    def restore(self, chunks: Iterable[bytes], index: int, bookmark: bytes) -> None:
+        """Atomically replace the state with a snapshot, and all bookmarks with this one.
+
+        Roll back a batch that is not committed. If reading the chunks raises, keep the old state and re-raise.
+        """
+
+    @abstractmethod
+    def close(self) -> None:
+        """Roll back a batch that is not committed, and close the files."""
+
+
+AnyMachine = StateMachine[C_contra, R_co] | ContextMachine[C_contra, R_co] | DiskStateMachine[C_contra, R_co]
+
+
+def takes_context(machine: Any) -> bool:
+    """Whether ``apply`` takes ``(context, command)``, and not ``(index, term, command)``."""
+    if isinstance(machine, DiskStateMachine):
+        return True
+    try:
+        inspect.signature(machine.apply, follow_wrapped=False).bind(0, 0, None)
+    except TypeError:
+        return True
+    except ValueError:  # A compiled function may have no signature.
+        pass
+    return False
