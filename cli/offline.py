@@ -8,14 +8,16 @@ from typing import Any, NamedTuple
 
 from ..api.members import Membership
 from ..api.method import to_wire
-from ..base.errors import NotFound, UnknownEntry
+from ..base.errors import NotFound, SnapshotFailed, UnknownEntry
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.configuration import Configuration, decode_configuration
 from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
+from ..raft.node.snapshot_format import decode_snapshot, skip
 from ..runtime.embedding.envelope import SNAPSHOT_MAGIC, decode_envelope
+from ..runtime.embedding.snapshot_head import decode_head
 from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.directory.identity import read_identity
@@ -25,6 +27,10 @@ from ..storage.reader import read_log
 from ..storage.snapshots.files import Owner, SnapshotFile
 from ..storage.snapshots.store import check_log_follows, find_newest, verified
 from .output import Column
+
+_SAVE_ONLINE = (
+    "copy the stopped node's directory and any files of its machine, or start it and run:  fencepost snapshot save FILE"
+)
 
 
 class SavedState(NamedTuple):
@@ -44,7 +50,9 @@ class ApplicationState:
     cannot be applied to it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_state: bool = False) -> None:
+        """Without ``keeps_state``, the application's state is only measured, because it may not fit in memory."""
+        self._keeps_state = keeps_state
         self._plain = PlainLog()
         self._chunks: list[bytes] = []
         self.summary: dict[str, int] | None = None
@@ -55,25 +63,34 @@ class ApplicationState:
             raise UnknownEntry(
                 f"entry {entry.index} is for the application's own state machine, which only the application can "
                 "run; nothing was written",
-                next_step="copy the stopped node's directory, or start it and run:  fencepost snapshot save FILE",
+                next_step=_SAVE_ONLINE,
             )
         return self._plain.apply(entry)
 
     def snapshot(self) -> Iterable[bytes]:
         return self._chunks or self._plain.snapshot()
 
-    def restore(self, chunks: Iterable[bytes]) -> None:
-        chunks = list(chunks)
-        if chunks and chunks[0].startswith(SNAPSHOT_MAGIC):
-            self._chunks = chunks
-            self.summary = {"size_bytes": sum(map(len, chunks))}
+    def prepare(self, chunks: Iterable[bytes]) -> tuple[list[bytes], int]:
+        reading = iter(chunks)
+        kept = [next(reading, b"")]
+        if self._keeps_state or not kept[0].startswith(SNAPSHOT_MAGIC):
+            kept += reading
+        return kept, sum(map(len, kept)) + sum(map(len, reading))
+
+    def adopt(self, prepared: tuple[list[bytes], int]) -> None:
+        chunks, size = prepared
+        if chunks[0].startswith(SNAPSHOT_MAGIC):
+            self._chunks, self.summary = chunks, {"size_bytes": size}
         else:
             self._plain.restore(chunks)
 
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self.adopt(self.prepare(chunks))
 
-def machines() -> tuple[OutboxMachine, ApplicationState, Applier]:
+
+def machines(*, keeps_state: bool = False) -> tuple[OutboxMachine, ApplicationState, Applier]:
     """Create empty state machines that can load any node's data, whether or not it embeds an application."""
-    machine, application = OutboxMachine(), ApplicationState()
+    machine, application = OutboxMachine(), ApplicationState(keeps_state=keeps_state)
     return machine, application, Applier(state_machines(machine, application))
 
 
@@ -101,18 +118,32 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
     disk = RealDisk()
     identity, log, file = _read_directory(disk, path.absolute())
     base = None if file is None else file.label
+    if file is not None:
+        readers = {int(kind): _refuse_machine_on_disk if kind == EntryKind.EMBEDDED else skip for kind in EntryKind}
+        decode_snapshot(verified(disk, file).body, readers, optional=readers)
     if file is not None and log.commit_index <= file.label.last_index:
         return identity, SavedState(file.label, verified(disk, file), max(log.last_index, file.label.last_index))
     if not log.commit_index:
         raise NotFound(
             f"in the log of {path} nothing is known to be committed", next_step="use another node's directory"
         )
-    _, _, applier = machines()
+    _, _, applier = machines(keeps_state=True)
     if file is not None:
         applier.adopt(applier.prepare(verified(disk, file)), file.label.last_index)
     committed = [entry for entry in log.entries if applier.last_applied < entry.index <= log.commit_index]
     applier.apply(committed)
     return identity, SavedState(_label(identity, base, committed), applier.capture(), log.last_index)
+
+
+def _refuse_machine_on_disk(chunks: Iterator[bytes]) -> None:
+    first = next(chunks, b"")
+    if first.startswith(SNAPSHOT_MAGIC) and decode_head(first).disk is not None:
+        raise SnapshotFailed(
+            "the application's state machine keeps its state in files of its own, which only the application can read; "
+            "nothing was written",
+            next_step=_SAVE_ONLINE,
+        )
+    skip(chunks)
 
 
 def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:

@@ -78,6 +78,12 @@ def decode_snapshot(
     return made
 
 
+def skip(chunks: Iterator[bytes]) -> None:
+    """The reader for chunks that are only verified."""
+    for _ in chunks:
+        pass
+
+
 def _read_head(source: _Source) -> list[int]:
     head = source.take(_HEAD.size)
     magic, version, count = _HEAD.unpack(head)

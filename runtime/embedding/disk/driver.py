@@ -19,6 +19,7 @@ from ....raft.node.apply.machines import CannotApply, Captured, OnCaptured
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ....raft.node.runner import BlockingRunner, run_on
+from ....raft.node.snapshot_format import skip
 from ....storage.directory.identity import DataDirectory
 from ....storage.failures import is_full
 from ....storage.snapshots.store import FileSnapshotStore
@@ -26,7 +27,7 @@ from ..dedupe import Ids
 from ..snapshot_head import Head, Position, read_head
 from .bookmarks import Home
 from .reads import DiskReads
-from .state import Batch, DiskState, skip
+from .state import Batch, DiskState
 from .trimming import Trimmer
 
 BATCH_NS = 50_000_000

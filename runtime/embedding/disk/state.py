@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import islice
@@ -12,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 from ....base.errors import NotFound, ProposalRejected, SnapshotFailed
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.plain_log import PlainLog
-from ....raft.node.snapshot_format import decode_snapshot
+from ....raft.node.snapshot_format import decode_snapshot, skip
 from ..applying import Executed, ProposalApplier, short_text
 from ..codec import Codec
 from ..dedupe import Ids
@@ -233,7 +232,3 @@ class DiskState(ProposalApplier[C, R]):
             with self._committing if with_index else ExitStack():
                 opened = stack.enter_context(self._machine.view()), self.stored.index
             yield opened
-
-
-def skip(chunks: Iterator[bytes]) -> None:
-    deque(chunks, maxlen=0)
