@@ -20,17 +20,18 @@ from ...runtime.config.extensions import Platform
 from ...runtime.embedding.codec import Codec
 from ...runtime.embedding.envelope import Retention
 from ...runtime.embedding.node import DEFAULT_RETENTION, Node
-from ...runtime.embedding.protocols import StateMachine
+from ...runtime.embedding.protocols import AnyMachine
 from ...runtime.embedding.settings import NodeSettings
 from ...transport.address import parse_address
 from ...transport.client.api import Client
 from ..cluster.local import free_peer_addresses
 from .claims import DISPOSABLE, free_source, in_use, take_ledger
+from .factories import Factory, make_machine
 from .network import HOST, Network, NodeResolver
 from .simulator import running_simulator
 
 M = TypeVar("M")
-S = TypeVar("S", bound=StateMachine[Any, Any])
+S = TypeVar("S", bound=AnyMachine[Any, Any])
 
 POLL_S = 0.01
 WAIT_S = 30.0
@@ -45,7 +46,8 @@ class Cluster(Generic[M]):
     ``nodes`` is a number (``n1``, ``n2``, ...) or a list of names. ``machine`` and ``outbox`` are called at each start
     of a node and return its state machine and its :class:`Outbox`. ``commands``, ``results``, ``retention`` and
     ``lease_reads`` are passed to each :class:`Node`. Data is kept in ``folder``, by default a temporary one. With
-    ``http``, each node also serves the HTTP API.
+    ``http``, each node also serves the HTTP API. If ``machine`` has a required parameter, it gets the path
+    ``folder/NAME.state``, for a state on disk.
 
     Other keywords are fields of :class:`NodeSettings`; the election timeout defaults to 0.3 seconds. Alternatively,
     ``config`` is TOML, such as resource definitions, to add to a configuration file ``NAME.toml`` for each node.
@@ -57,9 +59,7 @@ class Cluster(Generic[M]):
     """
 
     @overload
-    def __init__(
-        self: Cluster[S], nodes: int | Sequence[str] = 3, *, machine: Callable[[], S], **options: Any
-    ) -> None: ...
+    def __init__(self: Cluster[S], nodes: int | Sequence[str] = 3, *, machine: Factory[S], **options: Any) -> None: ...
 
     @overload
     def __init__(self: Cluster[None], nodes: int | Sequence[str] = 3, **options: Any) -> None: ...
@@ -68,7 +68,7 @@ class Cluster(Generic[M]):
         self,
         nodes: int | Sequence[str] = 3,
         *,
-        machine: Callable[[], Any] | None = None,
+        machine: Factory[Any] | None = None,
         outbox: Callable[[], Outbox] | None = None,
         commands: Codec[Any] | None = None,
         results: Codec[Any] | None = None,
@@ -223,7 +223,7 @@ class Cluster(Generic[M]):
             if name in self.nodes:
                 continue
             settings = self.settings_of(name) if self._config is None else self.config_file(name)
-            machine: Any = None if self._machine is None else self._machine()
+            machine: Any = None if self._machine is None else make_machine(self._machine, self.folder / f"{name}.state")
             self.machines[name] = machine
             if self._outbox is not None:
                 self.outboxes[name] = self._outbox()
