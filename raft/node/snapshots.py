@@ -132,7 +132,8 @@ class SnapshotKeeper:
         if snapshot is None:
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
             return
-        self.error = ""
+        if captured.whole or self._loop.now() >= self._again_at:
+            self.error = ""
         _LOG.info("snapshot_taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
         self._loop.feed(SnapshotTaken(self._loop.now(), snapshot, captured.whole))
 

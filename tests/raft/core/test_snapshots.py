@@ -11,7 +11,7 @@ from fencepost.raft.core.configuration import Change, ChangeKind, Configuration,
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import ChunkUnavailable, SnapshotNotTaken, SnapshotTaken
 from fencepost.raft.core.log import OlderEntries
-from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
+from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
 from fencepost.raft.core.step import Raft
@@ -283,6 +283,47 @@ def test_leader_keeps_the_entries_after_a_snapshot_being_sent() -> None:
     node.acknowledge("n3", 36)
     taken(node)
     assert node.raft.log.previous_index == 34
+
+
+def loading(options: Options = EVERY_FIVE) -> SingleNode:
+    """A leader that has sent the last chunk of its snapshot of index 10 to n3."""
+    node = SingleNode(term=1, log=entries(*[1] * 10), commit_index=10, options=options)
+    node.become_leader()
+    node.acknowledge("n2", 11)
+    taken(node)
+    node.settle()
+    node.refuse("n3", 10, (0, 0))
+    return node
+
+
+def compact_after(node: SingleNode, seconds: int) -> int:
+    node.now += seconds * SECOND
+    node.acknowledge("n2", node.raft.log.last_index)
+    node.propose(*[bytes(100)] * 5)
+    node.settle()
+    node.acknowledge("n2", node.raft.log.last_index)
+    taken(node)
+    node.settle()
+    return node.raft.log.previous_index
+
+
+def test_log_is_kept_for_a_loading_follower_until_it_is_too_long_or_the_follower_too_silent() -> None:
+    node = loading()
+    assert [compact_after(node, seconds) for seconds in (60, 60, 300)] == [10, 10, 24]
+    node = loading(replace(EVERY_FIVE, catch_up_bytes=1500))
+    assert [compact_after(node, 10) for _ in range(3)] == [10, 10, 24]
+
+
+def test_a_deleted_snapshot_is_sent_anew_only_if_the_follower_lacks_its_last_chunk() -> None:
+    node = loading()
+    compact_after(node, 10)
+    node.step(ChunkUnavailable(node.now, "n3"))
+    compact_after(node, 10)
+    probe = node.chunks[-1]
+    assert (probe.message.snapshot.last_index, probe.length) == (10, 0)
+    node.receive("n3", InstallSnapshotResponse(node.raft.current_term, 10, 0, False, probe.message.sent_at))
+    node.step(ChunkUnavailable(node.now, "n3"))
+    assert node.raft.progress["n3"].state is ProgressState.PROBE
 
 
 def test_unresponsive_follower_does_not_block_compaction() -> None:

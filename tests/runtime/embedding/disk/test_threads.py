@@ -1,0 +1,64 @@
+"""A machine on disk that is slow or blocked, on real threads and on virtual time."""
+
+import asyncio
+import threading
+
+import pytest
+
+from fencepost import Busy, OutcomeUnknown
+from fencepost.base.units import SECOND
+
+from ....waiting import eventually_async
+from .support import accounts, pass_time, simulated
+
+
+@simulated
+async def test_a_slow_machine_refuses_proposals_and_keeps_its_leader():
+    async with accounts(3) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+        term, runner = node.status.term, node._started.server.disk_machine._runner
+        quick, runner.duration_ns = runner.duration_ns, lambda: 2 * SECOND
+        await node.propose(1)
+        errors = []
+        for _ in range(100):
+            errors += await asyncio.gather(node.propose(1, timeout_s=0.2), return_exceptions=True)
+            assert node.status.commit_index - node.status.applied_index <= 3
+        assert {Busy, OutcomeUnknown} <= set(map(type, errors))
+        runner.duration_ns = quick
+        await pass_time(3)
+        assert await node.read(int) <= 1 + sum(type(error) is not Busy for error in errors)
+        assert (node.status.role, node.status.term) == ("leader", term)
+
+
+@pytest.mark.slow
+async def test_a_blocked_query_holds_up_neither_writes_nor_later_reads(tmp_path):
+    began, gate = threading.Event(), threading.Event()
+    async with accounts(1, folder=tmp_path) as cluster:
+        node = cluster.nodes["n1"]
+        first = await node.propose(1)
+        slow = asyncio.create_task(node.read_with_index(lambda balance: (began.set(), gate.wait(30), balance)[2]))
+        await eventually_async(began.is_set)
+        second = await node.propose(1)
+        assert await node.read(int) == 2
+        with pytest.raises(ZeroDivisionError):
+            await node.read(lambda balance: balance / 0)
+        gate.set()
+        balance, index = await slow
+        assert balance == 1
+        assert first.index <= index < second.index
+
+
+@pytest.mark.slow
+async def test_a_batch_that_outlasts_its_node_is_not_committed(tmp_path):
+    gate = threading.Event()
+    async with accounts(1, folder=tmp_path) as cluster:
+        files = cluster.files["n1"]
+        files.hooks["apply"] = lambda: gate.wait(30)
+        proposing = asyncio.create_task(cluster.nodes["n1"].propose(1))
+        await eventually_async(lambda: files.calls)
+        assert await cluster.nodes["n1"].read(int, consistency="stale") == 0
+    with pytest.raises(OutcomeUnknown):
+        await proposing
+    gate.set()
+    await eventually_async(lambda: "close" in files.calls)
+    assert files.calls == ["apply", "close"]
