@@ -122,9 +122,10 @@ async def test_mutated_handshakes_end_cleanly_and_cannot_bypass_tls(tmp_path, se
             data = choose([encode_hello(hello), odd_frame(rng), mutated(rng, tls_hello), *[odd_hello(rng, hello)] * 3])
             if secure and choose([True, False]):
                 client = Socket(ClientLayer(asyncio.Protocol(), anonymous, "localhost"))
-                await server.receive(rng, client.take())
-                reply = server.take()
-                await client.receive(rng, choose([reply, reply, mutated(rng, reply)]))
+                for _ in range(2):  # The server may ask for a second hello, with another key share.
+                    await server.receive(rng, client.take())
+                    reply = server.take()
+                    await client.receive(rng, choose([reply, reply, reply, mutated(rng, reply)]))
                 client.protocol.write(data)
                 data = choose([client.sent, client.sent, mutated(rng, client.sent)])
             await server.receive(rng, data)
