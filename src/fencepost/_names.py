@@ -96,6 +96,7 @@ from .runtime.embedding.protocols import (
     StateMachine as StateMachine,
 )
 from .runtime.embedding.node import Node as Node
+from .runtime.embedding.sqlite.machine import SqliteMachine as SqliteMachine
 from .runtime.application.outbox import Outbox as Outbox
 from .runtime.embedding.settings import NodeSettings as NodeSettings
 from .runtime.application.single import SingleNode as SingleNode

@@ -1,0 +1,1 @@
+"""A machine on disk that keeps its state in an SQLite database."""

@@ -1,0 +1,207 @@
+"""The connection that is lent to the application, for one command or one view.
+
+It keeps the transaction out of the application's hands, and lets no state of the connection outlast the loan. It guards
+against mistakes, and is not a sandbox.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import weakref
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NoReturn
+
+from ....base.errors import StorageError
+from .failures import code_of, is_local, storage_failure
+from .statements import OWN_TRANSACTIONS, checked_verb, inserted_table, refused, split
+
+OWN_PREFIX = "_fencepost"
+LOCK_WAIT_S = 5.0
+"""How long a statement waits for a lock that another program holds."""
+CHECKED_CHARACTERS_MAX = 1 << 18
+"""The total length of the statements that a connection remembers as checked."""
+
+_ROW_VERBS = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
+_Run = Callable[[sqlite3.Cursor, str, Any], object]
+_execute = sqlite3.Cursor.execute
+
+
+def _fetching(fetch: Callable[..., Any]) -> Any:
+    def guarded(self: Cursor, *arguments: Any, **named: Any) -> Any:
+        try:
+            return fetch(self, *arguments, **named)
+        except (sqlite3.Error, MemoryError) as error:
+            self.connection.fail(error, self.sql)
+
+    return guarded
+
+
+class Cursor(sqlite3.Cursor):
+    """Shows each error to its connection, before the application can catch it."""
+
+    __slots__ = ("sql",)
+    connection: Connection
+    sql: str
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        return self.connection.run(_execute, self, sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Cursor:
+        try:
+            return self.connection.run(sqlite3.Cursor.executemany, self, sql, parameters)
+        finally:
+            self.sql = ""
+
+    def executescript(self, script: str, /) -> Cursor:
+        """Unlike the standard method, this one does not commit first."""
+        for statement in split(script):
+            for _ in self.execute(statement):
+                pass
+        return self
+
+    fetchone = _fetching(sqlite3.Cursor.fetchone)
+    fetchmany = _fetching(sqlite3.Cursor.fetchmany)
+    fetchall = _fetching(sqlite3.Cursor.fetchall)
+    __next__ = _fetching(sqlite3.Cursor.__next__)
+
+    @property
+    def lastrowid(self) -> int | None:
+        """None unless this statement surely made a rowid. SQLite would give an older one, which a restart forgets."""
+        table = inserted_table(self.sql) if self.sql and self.rowcount > 0 else None
+        return super().lastrowid if table and self.connection.compiles(f"SELECT _rowid_ FROM {table}") else None
+
+
+class Connection(sqlite3.Connection):
+    """Raises NotSupportedError for what is not allowed, and DataError for values that a statement cannot take."""
+
+    def __init__(self, path: Path, mode: str) -> None:
+        super().__init__(
+            f"{path.as_uri()}?mode={mode}", timeout=LOCK_WAIT_S, isolation_level=None, check_same_thread=False, uri=True
+        )
+        self.path = path
+        self.is_lent = False
+        self.failure: StorageError | None = None
+        self.refusal: Exception | None = None
+        """Why a callback has failed the running statement. SQLite does not pass its message on."""
+        self.own = sqlite3.Cursor(self).execute
+        """Runs one of fencepost's statements. The caller must fetch all of its rows."""
+        self._checked: set[str] = set()
+        self._checked_characters = 0
+        self._cursors: set[weakref.ref[Cursor]] = set()
+        super().set_authorizer(self._authorize)
+
+    def take_back(self) -> None:
+        """End the loan. A cursor with unread rows would block a commit, or show its old state to the next view."""
+        self.is_lent = False
+        while self._cursors:
+            if (cursor := self._cursors.pop()()) is not None:
+                cursor.close()
+
+    def dispose(self) -> None:
+        super().close()
+
+    def cursor(self) -> Cursor:  # type: ignore[override]  # Another class of cursor would not be guarded.
+        cursor = Cursor(self)
+        cursor.sql = ""
+        return cursor
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        return self.run(_execute, Cursor(self), sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Cursor:
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> Cursor:
+        return self.cursor().executescript(script)
+
+    def run(self, method: _Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
+        if not self.is_lent:
+            raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
+        cursor.sql = sql
+        try:
+            if sql in self._checked or (verb := self._check(sql)) in _ROW_VERBS:
+                method(cursor, sql, parameters)
+            else:
+                self._run_other(verb, lambda: method(cursor, sql, parameters))
+        except (sqlite3.Error, OverflowError, UnicodeError, MemoryError) as error:
+            self.fail(error, sql)
+        if cursor.description:
+            self._cursors.add(weakref.ref(cursor, self._cursors.discard))
+        return cursor
+
+    def _check(self, sql: str) -> str:
+        if (verb := checked_verb(sql)) in _ROW_VERBS:
+            self._checked.add(sql)
+            self._checked_characters += len(sql)
+            if self._checked_characters > CHECKED_CHARACTERS_MAX:
+                self._checked, self._checked_characters = set(), 0
+        return verb
+
+    def _run_other(self, verb: str, run: Callable[[], object]) -> None:
+        """Run a statement that does not read or write rows."""
+        run()
+
+    def fail(self, error: Exception, sql: str) -> NoReturn:
+        """Raise what the application should see in place of ``error``."""
+        refusal, self.refusal = self.refusal, None
+        if refusal is not None:
+            raise refusal from None
+        if is_local(error):
+            raise self._local_failure(error) from error
+        if self._is_caused_by_value(error, sql):
+            raise sqlite3.DataError(str(error)) from error
+        raise error
+
+    def _local_failure(self, error: Exception) -> Exception:
+        if code_of(error) == sqlite3.SQLITE_READONLY:
+            return refused("writing in a query", "propose a command instead")
+        return storage_failure(error, self.path)
+
+    def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
+        return False
+
+    def compiles(self, sql: str) -> bool:
+        try:
+            self.own(f"EXPLAIN {sql}").fetchall()
+        except (sqlite3.Error, MemoryError) as error:
+            if is_local(error):
+                raise self._local_failure(error) from error
+            return isinstance(error, sqlite3.ProgrammingError)  # Only the parameters are missing.
+        return True
+
+    def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
+        if self.is_lent and (refusal := self._objection(action, (first or "").lower(), second or "", database)):
+            self.refusal = refusal
+            return sqlite3.SQLITE_DENY
+        return sqlite3.SQLITE_OK
+
+    def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
+        """SQLite asks this about each action of a statement, when it compiles the statement."""
+        if action == sqlite3.SQLITE_INSERT and database == "temp":
+            return refused("a temporary table, view or trigger", "a restart would lose it")
+        return None
+
+
+def _forbid(names: str, why: str) -> None:
+    for name in names.split():
+
+        def refuse(*arguments: object, what: str = name, **named: object) -> NoReturn:
+            raise refused("`with db:`" if what == "__enter__" else f"db.{what}", why)
+
+        standard = getattr(sqlite3.Connection, name, None)
+        if callable(standard):
+            setattr(Connection, name, refuse)
+        elif standard is not None:
+            setattr(Connection, name, property(refuse if name == "total_changes" else standard.__get__, refuse))
+
+
+_forbid("commit rollback close __enter__ isolation_level autocommit interrupt", OWN_TRANSACTIONS)
+_forbid("row_factory", "the connection is shared; set it on a cursor")
+_forbid("total_changes", "it differs between nodes; use a cursor's rowcount")
+_forbid("blobopen backup serialize deserialize", "use SQL statements")
+_forbid(
+    "text_factory create_function create_aggregate create_window_function create_collation set_authorizer setlimit "
+    "set_progress_handler setconfig enable_load_extension load_extension",
+    "it would change the connection for later commands, until a restart",
+)

@@ -1,0 +1,153 @@
+"""An open database: its writer, its readers and its write-ahead log (WAL)."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from ....base.fsync import fdatasync
+from .connection import LOCK_WAIT_S, Connection
+from .failures import damaged, in_use, storage_errors
+from .writer import Writer
+
+WAL_BYTES = 16 << 20
+"""A WAL of this size is copied into the database, and then used again from its start."""
+READER_WAIT_S = 0.1
+"""How long writes then wait for older views to end, for each ``WAL_BYTES`` that the WAL has."""
+CHUNK_BYTES = 1 << 20
+_WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
+
+
+class Database:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._idle: list[Connection] = []
+        self._view_ended = threading.Event()
+        self._copies = 0
+        self._checkpoint_above = WAL_BYTES
+        with ExitStack() as stack:
+            # Closing any descriptor of a file drops all of the process's POSIX locks on it, and so SQLite's. This one
+            # therefore outlives the connections.
+            self._file = os.open(path, os.O_RDONLY)
+            stack.callback(os.close, self._file)
+            self.writer = Writer(path, "rw")
+            stack.callback(self.writer.dispose)
+            self.writer.own("PRAGMA journal_mode = WAL").fetchall()
+            self.writer.own(f"PRAGMA journal_size_limit = {WAL_BYTES}").fetchall()
+            self.writer.own("PRAGMA schema_version").fetchall()  # The first read creates the WAL.
+            self._wal = os.open(f"{path}-wal", os.O_RDWR)
+            stack.callback(os.close, self._wal)
+            self._opened = stack.pop_all()
+
+    def close(self) -> None:
+        with self._opened:
+            while self._idle:
+                self._idle.pop().dispose()
+
+    def sync(self) -> None:
+        """A checkpoint would leave out what is newer than an open view. SQLite syncs what leaves the WAL."""
+        if not (os.fstat(self._file).st_nlink and os.fstat(self._wal).st_nlink):
+            raise damaged(self._path, "it or its -wal file was deleted while the node ran")
+        fdatasync(self._wal)
+
+    @contextmanager
+    def view(self) -> Iterator[Connection]:
+        with storage_errors("reading", self._path):
+            try:
+                db = self._idle.pop()
+            except IndexError:
+                db = Connection(self._path, "ro")
+            try:
+                # A statement with an unread row holds the state, with fewer calls than a transaction takes.
+                holder = db.own("SELECT 1 FROM sqlite_master LIMIT 1")
+            except BaseException:
+                db.dispose()
+                raise
+        db.is_lent = True
+        try:
+            yield db
+        finally:
+            db.take_back()
+            holder.fetchall()
+            self._idle.append(db)
+            if not self._view_ended.is_set():
+                self._view_ended.set()
+
+    # -- checkpoints --------------------------------------------------------------------------------
+
+    def bound_wal(self) -> None:
+        """Call this after a commit. SQLite's automatic checkpoints never restart a WAL whose readers overlap."""
+        size = os.fstat(self._wal).st_size
+        if size <= WAL_BYTES:
+            self._checkpoint_above = WAL_BYTES
+        if size <= self._checkpoint_above or self._copies:
+            return
+        deadline = time.monotonic() + READER_WAIT_S * size / WAL_BYTES
+        self._view_ended.clear()
+        while is_held := self._checkpoint("RESTART")[0]:
+            if (left_s := deadline - time.monotonic()) <= 0 or not self._view_ended.wait(left_s):
+                break
+            self._view_ended.clear()
+        self._checkpoint_above = 2 * size if is_held else WAL_BYTES
+
+    def empty_wal(self) -> None:
+        """Make the main file complete and durable by itself."""
+        if self._checkpoint("TRUNCATE", LOCK_WAIT_S)[0]:
+            raise in_use(self._path)
+
+    def _checkpoint(self, mode: str, wait_s: float = 0) -> list[int]:
+        """Returns whether it was held up, the frames in the WAL, and how many of them the main file has."""
+        own = self.writer.own
+        own(f"PRAGMA busy_timeout = {wait_s * 1000:.0f}").fetchall()
+        try:
+            return list(own(f"PRAGMA main.wal_checkpoint({mode})").fetchall()[0])
+        finally:
+            own(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1000:.0f}").fetchall()
+
+    # -- copying ------------------------------------------------------------------------------------
+
+    @contextmanager
+    def copy(self) -> Iterator[Iterator[bytes]]:
+        """Give the bytes of a database file with the committed state, read straight from the live files.
+
+        While a view is open, no later commit reaches the main file, and the frames that the main file lacks stay in
+        the WAL. So the view's state is the main file with those frames laid over it.
+        """
+        with self.view() as db:
+            pages, page_bytes = db.execute("SELECT * FROM pragma_page_count, pragma_page_size").fetchone()
+            with storage_errors("copying", self._path):
+                # The writer cannot make a checkpoint if it is in a batch.
+                helper = Writer(self._path, "rw")
+                try:
+                    [(is_held, frames, copied)] = helper.own("PRAGMA main.wal_checkpoint(PASSIVE)")
+                finally:
+                    helper.dispose()
+            if is_held:
+                raise in_use(self._path)
+            self._copies += 1
+            try:
+                yield self._chunks(pages * page_bytes, page_bytes, range(copied, frames))
+            finally:
+                self._copies -= 1
+
+    def _chunks(self, size: int, page_bytes: int, frames: range) -> Iterator[bytes]:
+        in_wal = {}
+        for frame in frames:  # A frame starts with the number of its page, counted from 1.
+            at = _WAL_HEADER_BYTES + frame * (_FRAME_HEADER_BYTES + page_bytes)
+            in_wal[(int.from_bytes(os.pread(self._wal, 4, at)) - 1) * page_bytes] = at + _FRAME_HEADER_BYTES
+        for start in range(0, size, CHUNK_BYTES):
+            length = min(CHUNK_BYTES, size - start)
+            chunk = os.pread(self._file, length, start)
+            if in_wal:
+                patched = bytearray(chunk.ljust(length, b"\0"))
+                for offset in range(0, length, page_bytes):
+                    if start + offset in in_wal:
+                        patched[offset : offset + page_bytes] = os.pread(self._wal, page_bytes, in_wal[start + offset])
+                chunk = bytes(patched)
+            if len(chunk) != length:
+                raise damaged(self._path, "it is shorter than its header says")
+            yield chunk

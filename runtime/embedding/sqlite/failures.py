@@ -1,0 +1,65 @@
+"""Tells the failures of this node's disk from errors that every node has."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ....base.errors import StorageCorrupt, StorageError, StorageFull
+from ....storage.failures import disk_failure
+from ..disk.bookmarks import MOVE_AWAY
+
+_CAUSED_BY_STATEMENT = {
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_AUTH,
+    sqlite3.SQLITE_CONSTRAINT,
+    sqlite3.SQLITE_LOCKED,
+    sqlite3.SQLITE_MISMATCH,
+    sqlite3.SQLITE_RANGE,
+    sqlite3.SQLITE_TOOBIG,
+}
+
+
+def code_of(error: BaseException) -> int:
+    """The primary result code. An error that Python raised by itself counts as SQLITE_ERROR."""
+    return getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
+
+
+def is_local(error: BaseException) -> bool:
+    return isinstance(error, MemoryError) or code_of(error) not in _CAUSED_BY_STATEMENT
+
+
+def damaged(path: Path, what: object) -> StorageCorrupt:
+    return StorageCorrupt(f"{path} is damaged: {what}", next_step=MOVE_AWAY)
+
+
+def in_use(path: Path) -> StorageError:
+    return StorageError(f"another program has locked {path}", next_step="end it, then start the node again")
+
+
+def storage_failure(error: BaseException, path: Path) -> StorageError:
+    code = code_of(error)
+    if code == sqlite3.SQLITE_FULL:
+        remedy = f"free space in {path.parent} and in the directory for temporary files, then start the node again"
+        return StorageFull(f"no space left while writing {path}", next_step=remedy)
+    if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+        return damaged(path, error)
+    if code == sqlite3.SQLITE_BUSY:
+        return in_use(path)
+    return StorageError(
+        f"SQLite failed on {path}: {error} ({getattr(error, 'sqlite_errorname', type(error).__name__)})",
+        next_step=f"check the free space, the permissions and the device of {path.parent}, then start the node again",
+    )
+
+
+@contextmanager
+def storage_errors(doing: str, path: Path) -> Iterator[None]:
+    """For fencepost's own statements and file operations, whose errors are never the application's fault."""
+    try:
+        yield
+    except OSError as error:
+        raise disk_failure(error, doing, path) from error
+    except sqlite3.Error as error:
+        raise storage_failure(error, path) from error

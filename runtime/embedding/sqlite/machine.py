@@ -1,0 +1,223 @@
+"""``SqliteMachine``: the application's schema and ``apply``, as a machine on disk."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import os
+import sqlite3
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing
+from pathlib import Path
+from typing import TypeVar
+
+from ....base.errors import ConfigurationError, ProposalRejected
+from ..protocols import ApplyContext, DiskStateMachine
+from . import files
+from .connection import Connection
+from .database import Database
+from .failures import storage_errors
+from .statements import checked_verb, fingerprint, split
+from .writer import Writer
+
+C = TypeVar("C")
+R = TypeVar("R")
+
+_CREATE = (
+    f"PRAGMA application_id = {files.APPLICATION_ID}",
+    f"PRAGMA user_version = {files.FORMAT}",
+    "CREATE TABLE _fencepost_bookmarks (log_index INTEGER PRIMARY KEY, bookmark BLOB NOT NULL)",
+    "CREATE TABLE _fencepost_versions (version INTEGER PRIMARY KEY, fingerprint BLOB NOT NULL)",
+)
+# SQLite does not authorize a cached statement again, so these have a text that the application will not use.
+_ADD_BOOKMARK = "INSERT OR REPLACE INTO _fencepost_bookmarks VALUES (?, ?) -- internal"
+_DELETE_BOOKMARKS = "DELETE FROM _fencepost_bookmarks WHERE log_index < ? -- internal"
+_ADD_VERSION = "INSERT INTO _fencepost_versions VALUES (?, ?) -- internal"
+_VERSIONS = "SELECT version, fingerprint FROM _fencepost_versions ORDER BY version -- internal"
+
+
+class SqliteMachine(DiskStateMachine[C, R]):
+    """A replicated SQLite database at ``path``. Each node has its own file, and nothing else may write to it.
+
+    ``schema`` is the SQL that creates version 1. To change it later, append to ``migrations``, either SQL or a function
+    of ``(db, context)``. ``apply(db, context, command)`` runs in a transaction that fencepost owns, and a query of
+    ``Node.read`` gets a read-only connection. ``digest(db)`` returns a cheap summary of the rows, which nodes compare.
+
+    A command is rolled back alone, and ``propose`` raises :class:`ProposalRejected`, if ``apply`` raises that error,
+    violates a constraint, gives SQLite a value that it cannot take, or uses what cannot be replicated, such as
+    ``COMMIT``, ``random()`` or ``'now'``. ``CURRENT_TIMESTAMP`` is the entry's time. Other exceptions stop the node.
+    """
+
+    _database: Database
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        schema: str,
+        apply: Callable[[sqlite3.Connection, ApplyContext, C], R],
+        migrations: Sequence[str | Callable[[sqlite3.Connection, ApplyContext], object]] = (),
+        digest: Callable[[sqlite3.Connection], bytes] | None = None,
+    ) -> None:
+        """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
+        if os.fspath(path) in ("", ":memory:"):
+            raise ConfigurationError("a SqliteMachine needs a file", next_step="give it a path")
+        if isinstance(migrations, str):
+            raise ConfigurationError("migrations is a string", next_step="pass a list, with one item for each version")
+        self._path = Path(path).resolve()
+        self._annotated_apply = apply
+        self._steps = (schema, *migrations)
+        self._digest = digest
+        self._opened = ExitStack()
+        self._kept_from = 0
+        self.machine_version = len(self._steps)
+        _check_function("apply", apply, "db", "context", "command")
+        if digest is not None:
+            _check_function("digest", digest, "db")
+        for version, step in enumerate(self._steps, 1):
+            if isinstance(step, str):
+                _check_script(_name_of(version), step)
+            else:
+                _check_function(_name_of(version), step, "db", "context")
+
+    def __str__(self) -> str:
+        return f"SqliteMachine({self._path})"
+
+    def open(self) -> Iterable[bytes]:
+        path = self._path
+        with storage_errors("opening", path), ExitStack() as stack:
+            stack.callback(files.lock(path).release)
+            bookmarks = self._inspect(path) if path.exists() and path.stat().st_size else []
+            with files.draft_of(path) as draft:
+                if not bookmarks:  # Until the first command, the schema may still be edited.
+                    self._create(draft)
+                    files.replace(path, draft)
+            self._database, self._kept_from = Database(path), 0
+            stack.callback(lambda: self._database.close())
+            files.sync_directory(path.parent)
+            self._opened = stack.pop_all()
+        return bookmarks
+
+    def _inspect(self, path: Path) -> list[bytes]:
+        """Read a file's bookmarks and check that this program could have made it, without changing it."""
+        files.check_header(path)
+        db = Connection(path, "ro")
+        try:
+            bookmarks = [row[0] for row in db.own("SELECT bookmark FROM _fencepost_bookmarks ORDER BY log_index")]
+            versions = db.own(_VERSIONS).fetchall() if bookmarks else []
+        finally:
+            db.dispose()
+        for version, stored in versions[: len(self._steps)]:
+            if stored != self._fingerprint(version):
+                raise ConfigurationError(
+                    f"the {_name_of(version)} of {self} is not the one that the state was made with",
+                    next_step="put the earlier SQL back, and append the change to migrations; nothing was changed",
+                )
+        return bookmarks
+
+    def _fingerprint(self, version: int) -> bytes:
+        step = self._steps[version - 1]
+        return fingerprint(step) if isinstance(step, str) else b""
+
+    def _create(self, draft: Path) -> None:
+        files.write(draft, ())
+        with closing(Database(draft)) as database:
+            database.writer.begin()
+            for statement in _CREATE:
+                database.writer.own(statement)
+            try:
+                self._take_step(database.writer, ApplyContext(0, 0, 0))
+            except sqlite3.Error as error:
+                raise ConfigurationError(f"the schema of {self} fails: {error}", next_step="correct it") from error
+            database.writer.own("COMMIT")
+            database.empty_wal()
+
+    def apply(self, context: ApplyContext, command: C) -> R:
+        try:
+            return self._database.writer.lend(context.time_ns, self._annotated_apply, context, command)
+        except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError) as error:
+            raise ProposalRejected(str(error)) from error
+
+    def migrate(self, context: ApplyContext) -> None:
+        self._take_step(self._database.writer, context)
+
+    def _take_step(self, db: Writer, context: ApplyContext) -> None:
+        step = self._steps[context.version - 1]
+        if isinstance(step, str):
+            db.lend(context.time_ns, Writer.executescript, step)
+        else:
+            db.lend(context.time_ns, step, context)
+        with storage_errors("writing", self._path):
+            db.own(_ADD_VERSION, (context.version, self._fingerprint(context.version)))
+
+    def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
+        with storage_errors("writing", self._path):
+            _commit(self._database.writer, index, bookmark, keep_from if keep_from != self._kept_from else 0)
+            self._kept_from = keep_from
+            self._database.bound_wal()
+
+    def sync(self) -> None:
+        with storage_errors("syncing", self._path):
+            self._database.sync()
+
+    def state_digest(self) -> bytes:
+        # A new member with an edited schema builds its file from the log, so only this comparison can notice it.
+        with self._database.view() as db:
+            steps = hashlib.blake2b(b"".join(row[1] for row in db.execute(_VERSIONS)), digest_size=8).digest()
+            return steps if self._digest is None else steps + self._digest(db)
+
+    def view(self) -> AbstractContextManager[sqlite3.Connection]:
+        return self._database.view()
+
+    def snapshot(self) -> AbstractContextManager[Iterable[bytes]]:
+        return self._database.copy()
+
+    def restore(self, chunks: Iterable[bytes], index: int, bookmark: bytes) -> None:
+        with files.draft_of(self._path) as draft:
+            sqlite3.Connection.rollback(self._database.writer)
+            files.write(draft, chunks)
+            with storage_errors("replacing", self._path):
+                self._inspect(draft)
+                with closing(Database(draft)) as database:
+                    _commit(database.writer, index, bookmark, delete_below=2**63 - 1)
+                    database.empty_wal()
+                self._database.empty_wal()
+                self._database.close()
+                files.replace(self._path, draft)
+                self._database, self._kept_from = Database(self._path), 0
+                files.sync_directory(self._path.parent)
+
+    def close(self) -> None:
+        self._opened.close()
+
+
+def _commit(db: Writer, index: int, bookmark: bytes, delete_below: int) -> None:
+    db.begin()
+    if delete_below:
+        db.own(_DELETE_BOOKMARKS, (delete_below,))
+    db.own(_ADD_BOOKMARK, (index, bookmark))
+    db.own("COMMIT")
+
+
+def _name_of(version: int) -> str:
+    return "schema" if version == 1 else f"migration to version {version}"
+
+
+def _check_function(name: str, function: Callable[..., object], *parameters: str) -> None:
+    remedy = f"pass a plain function of ({', '.join(parameters)})"
+    if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+        raise ConfigurationError(f"the {name} of a SqliteMachine is async or a generator", next_step=remedy)
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(*parameters)
+    except TypeError as error:
+        raise ConfigurationError(f"the {name} of a SqliteMachine does not fit: {error}", next_step=remedy) from None
+    except ValueError:  # A compiled function may have no signature.
+        pass
+
+
+def _check_script(name: str, script: str) -> None:
+    try:
+        for statement in split(script):
+            checked_verb(statement)
+    except sqlite3.Error as error:
+        raise ConfigurationError(f"the {name} cannot be used: {error}", next_step="correct it") from None

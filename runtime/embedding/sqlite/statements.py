@@ -1,0 +1,81 @@
+"""What the text of the application's SQL says: where its statements end, and whether they may run."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import sqlite3
+from collections.abc import Iterator
+
+OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a command back"
+
+_TOKEN = re.compile(
+    r"""--[^\n]* | /\*.*?(?:\*/|\Z) | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^]]*] | \w+ | [^\s\ufeff] )""",
+    re.DOTALL | re.VERBOSE,
+)
+_REFUSED_VERBS = {
+    **dict.fromkeys(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"), OWN_TRANSACTIONS),
+    **dict.fromkeys(("ATTACH", "DETACH"), "only this database is replicated"),
+    "PRAGMA": "fencepost configures the connection; to inspect a table, select from pragma_table_info()",
+    "VACUUM": "it cannot run in a transaction",
+    "ANALYZE": "statistics could give the nodes different query plans",
+}
+_ENDS_BATCH = "it would also undo other commands; use ABORT"
+_REFUSED_PHRASES = {
+    "OR ROLLBACK": _ENDS_BATCH,
+    "ON CONFLICT ROLLBACK": _ENDS_BATCH,
+    "RAISE ( ROLLBACK": _ENDS_BATCH,
+    "INITIALLY DEFERRED": "SQLite would check the key only after a whole batch of commands; leave these words out",
+}
+
+
+def refused(what: str, why: str) -> sqlite3.NotSupportedError:
+    return sqlite3.NotSupportedError(f"{what} is not allowed in a SqliteMachine: {why}")
+
+
+def _tokens(sql: str) -> list[str]:
+    """Without comments and semicolons. Words are in upper case, unless they are quoted."""
+    return [token if token[0] in "'\"`[" else token.upper() for token in _TOKEN.findall(sql) if token not in ("", ";")]
+
+
+def _words(tokens: list[str]) -> str:
+    return " ".join(["", *("?" if token[0] in "'\"`[" else token for token in tokens), ""])
+
+
+def checked_verb(statement: str) -> str:
+    """The statement's first word. Raises NotSupportedError if the statement could break a batch."""
+    tokens = _tokens(statement)
+    # Some pragmas take effect when they are compiled, so also under EXPLAIN.
+    verb = next((token for token in tokens if token not in ("EXPLAIN", "QUERY", "PLAN")), "")
+    if verb in _REFUSED_VERBS:
+        raise refused(verb, _REFUSED_VERBS[verb])
+    words = _words(tokens)
+    for phrase, why in _REFUSED_PHRASES.items():
+        if f" {phrase} " in words:
+            raise refused(phrase, why)
+    return tokens[0] if tokens else ""
+
+
+def split(script: str) -> Iterator[str]:
+    start = 0
+    for match in _TOKEN.finditer(script):
+        if match[0] == ";" and sqlite3.complete_statement(statement := script[start : match.end()]):
+            yield statement
+            start = match.end()
+    if script[start:].strip():
+        yield script[start:]
+
+
+def fingerprint(script: str) -> bytes:
+    """A hash that ignores layout, comments and the case of words. It is stored, so it must never change."""
+    return hashlib.blake2b(" ".join(_tokens(script)).encode(), digest_size=16).digest()
+
+
+def inserted_table(statement: str) -> str | None:
+    """The table, as SQL, if each row that the statement changes is a new row of it."""
+    tokens = _tokens(statement)
+    if tokens[0] not in ("INSERT", "REPLACE") or " DO UPDATE " in _words(tokens):
+        return None
+    at = tokens.index("INTO") + 1
+    written = [token for token in _TOKEN.findall(statement) if token not in ("", ";")]
+    return str(written[at + 2 if tokens[at + 1] == "." else at])

@@ -1,0 +1,150 @@
+"""The one connection that writes. What a statement does there must depend only on the state and the entry."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from typing import Any, TypeVar
+
+from .connection import OWN_PREFIX, Connection
+from .failures import storage_failure
+from .functions import Functions
+from .statements import refused
+
+T = TypeVar("T")
+
+VARIABLES_MAX = 32766
+"""SQLite's default limit for the parameters of a statement. Some builds have a higher one."""
+_SETTINGS = (
+    "synchronous = NORMAL",  # In WAL mode, a power loss can then lose the last commits, but never a part of one.
+    "checkpoint_fullfsync = ON",
+    "wal_autocheckpoint = 0",
+    "cache_size = -16384",
+    # The defaults of these depend on the build.
+    "foreign_keys = ON",
+    "recursive_triggers = OFF",
+    "trusted_schema = ON",
+)
+_LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
+_HARMLESS_PRAGMAS = {
+    *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list", "foreign_key_check"),
+    *("data_version", "page_size", "quick_check"),  # Full-text indexes and ALTER TABLE use these internally.
+}
+_PARENTS = """SELECT k."table", t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
+    WHERE t.type = 'table' AND k."table" != t.name COLLATE NOCASE"""
+_UNGUARDED_TABLES = """SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
+    WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
+    AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master)
+    AND NOT EXISTS (SELECT 1 FROM sqlite_master v WHERE type = 'table' AND NOT rootpage
+                    AND t.sql GLOB 'CREATE TABLE [''"]*' AND instr(t.name, v.name || '_') = 1)"""
+"""It leaves out virtual tables, and the tables in which SQLite stores them."""
+
+
+class Writer(Connection):
+    def __init__(self, path: Path, mode: str) -> None:
+        super().__init__(path, mode)
+        self._functions = Functions(self)
+        self._changes_schema = False
+        self._children: dict[str, str] = {}
+        self._trigger_numbers = count()
+        try:
+            sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
+            for setting in _SETTINGS:
+                self.own(f"PRAGMA {setting}").fetchall()
+            self._guard_rowids()
+        except BaseException:
+            self.dispose()
+            raise
+
+    def dispose(self) -> None:
+        self._functions.close()
+        super().dispose()
+
+    def begin(self) -> None:
+        """Begin a batch, unless one is open."""
+        if self.failure is not None:
+            raise self.failure
+        if not self.in_transaction:
+            self._control("BEGIN IMMEDIATE")
+
+    def lend(self, time_ns: int, function: Callable[..., T], *arguments: Any) -> T:
+        """Call ``function(self, *arguments)`` in the batch, and undo its changes if it raises."""
+        self.begin()
+        self._control("SAVEPOINT command")
+        self._functions.time_ns, self.is_lent = time_ns, True
+        try:
+            try:
+                return function(self, *arguments)
+            finally:
+                self.take_back()
+        except BaseException:
+            self._control("ROLLBACK TO command")
+            raise
+        finally:
+            self._control("RELEASE command")
+
+    def _control(self, sql: str) -> None:
+        if self.failure is not None:  # The application may have caught it.
+            raise self.failure
+        try:
+            self.own(sql)
+        except sqlite3.Error as error:
+            raise self._local_failure(error) from error
+
+    def _local_failure(self, error: Exception) -> Exception:
+        # SQLite may have rolled the batch back, and then it would commit each further statement by itself.
+        self.failure, self.is_lent = self.failure or storage_failure(error, self.path), False
+        return self.failure
+
+    def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
+        if isinstance(error, sqlite3.OperationalError):
+            # A statement that does not compile is a fault of this node's program or library, and may work on others.
+            return str(error) == "too many SQL variables" or self.compiles(sql)
+        return isinstance(error, OverflowError | UnicodeError) or str(error).startswith("Error binding parameter")
+
+    def _run_other(self, verb: str, run: Callable[[], object]) -> None:
+        if verb == "EXPLAIN":
+            raise refused("EXPLAIN in a command", "its result differs between nodes; use it in a query")
+        if verb == "DROP":
+            self._children = {parent.lower(): child for parent, child in self.own(_PARENTS).fetchall()}
+        self._changes_schema = True
+        try:
+            run()
+            self.is_lent = False
+            self._guard_rowids()
+        finally:
+            self._changes_schema, self.is_lent = False, self.failure is None
+
+    def _guard_rowids(self) -> None:
+        """After the largest rowid, SQLite picks new ones at random, or with AUTOINCREMENT reports a full disk."""
+        for name, has_sequence in self.own(_UNGUARDED_TABLES).fetchall():
+            table = 'main."' + name.replace('"', '""') + '"'
+            if name.startswith(OWN_PREFIX) or not self.compiles(f"SELECT _rowid_ FROM {table}"):
+                continue
+            # Even an ignored row advances a sequence.
+            for event in ("AFTER INSERT", "AFTER UPDATE", *["BEFORE INSERT"] * has_sequence):
+                self.own(
+                    f"CREATE TEMP TRIGGER {OWN_PREFIX}_{next(self._trigger_numbers)} {event} ON {table} "
+                    f"WHEN new._rowid_ = {2**63 - 1} BEGIN SELECT RAISE(ABORT, 'a rowid must be below 2**63 - 1'); END"
+                )
+
+    def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
+        if action == sqlite3.SQLITE_DROP_TEMP_TRIGGER:  # A table's guards are dropped with it.
+            return None
+        if name.startswith(OWN_PREFIX) or detail.lower().startswith(OWN_PREFIX):
+            return refused(f"a name that starts with {OWN_PREFIX}", "those tables are fencepost's own")
+        if action == sqlite3.SQLITE_DROP_TABLE and name in self._children:
+            why = f"that could silently delete rows of {self._children[name]}, which refers to it; drop that one first"
+            return refused(f"dropping {name}", why)
+        if action == sqlite3.SQLITE_READ:
+            is_local = name in _LOCAL_TABLES or (name, detail) == ("sqlite_master", "rootpage")
+            # SQLite itself reads its catalogue to change it.
+            if is_local and not (self._changes_schema and name.endswith("_master")):
+                return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")
+        if action == sqlite3.SQLITE_PRAGMA and name not in _HARMLESS_PRAGMAS:
+            return refused(f"pragma_{name}", "it differs between nodes")
+        if action == sqlite3.SQLITE_CREATE_VTABLE and detail.lower() in _LOCAL_TABLES:
+            return refused(detail, "it differs between nodes")
+        return super()._objection(action, name, detail, database)
