@@ -142,6 +142,20 @@ class HistoryStatus(Struct):
     conflicts: dict[str, str] = {}
 
 
+class MachineVersion(Struct):
+    """The versions of an application's state machine: the cluster's, this node's program's, and the newest member's.
+
+    While `newest` is above `version`, `held_back_by` names the members that keep it from rising, each with the reason.
+    `needs_cluster_upgrade` says that the feature level is too low for it.
+    """
+
+    version: int
+    supported: int
+    newest: int
+    held_back_by: dict[str, str] = {}
+    needs_cluster_upgrade: bool = False
+
+
 class Check(Struct):
     """One condition of readiness."""
 
@@ -173,6 +187,9 @@ class Status(QueryReply, kw_only=True):
     history: HistoryStatus = field(default_factory=HistoryStatus)
     state_machine: bool | None = None
     """Whether the node runs with an application's state machine."""
+    machine: MachineVersion | None = None
+    stalled: str = ""
+    """Why the node applies no entries; empty if it does."""
     retention_wanted: RetentionWanted
     timing: Timing
     role: str

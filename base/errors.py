@@ -299,6 +299,14 @@ class StateMismatch(StorageError):
     exit_code = 2
 
 
+class MachineTooOld(FencepostError):
+    """The cluster has a higher version of the application's state machine than this program."""
+
+    code = "MACHINE_TOO_OLD"
+    outcome = Outcome.REFUSED
+    exit_code = 2
+
+
 class StateMachineMissing(FencepostError):
     """The cluster has an application's state machine, and a node runs without it."""
 

@@ -42,6 +42,7 @@ from ..outbox.state.transitions import AttemptVerdict, Finding
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
+from ..runtime.embedding.envelope import decode_version
 from .output import retention_text, token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
@@ -99,6 +100,8 @@ def _content(entry: Entry) -> dict[str, Any]:
     except UnknownEntry as error:
         return {"type": "unknown", "unknown": error.message}
     if entry.kind == EntryKind.EMBEDDED:
+        if (version := decode_version(entry.data)) is not None:
+            return {"type": "machine-version", "version": version}
         return {"type": "embedded", "data": json_or_text(entry.data)}
     if entry.kind == EntryKind.NO_OP:
         return {"type": "no-op"}
@@ -208,6 +211,8 @@ def summary(row: Mapping[str, Any]) -> str:
         case "configuration":
             rest = [f", {key} {' '.join(content[key])}" for key in ("outgoing", "learners", "retired") if content[key]]
             return f"configuration: voters {' '.join(content['voters'])}" + "".join(rest)
+        case "machine-version":
+            return f"machine version {content['version']}"
         case "embedded":
             return f"embedded, {row['bytes']} bytes"
         case "no-op":

@@ -58,6 +58,7 @@ from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
 from .loading import Loaded, load
+from .machine_versions import MachineVersions, as_versioned
 from .missing_machine import ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
@@ -94,6 +95,7 @@ class WiredNode:
         # Processes that run on copies of one data directory have the same boot count. This random id tells them apart.
         process = directory.entropy(4).hex()
         known_levels = KnownLevels(directory.level)
+        versioned = as_versioned(ports.machine)
         self.identity = LocalNode(
             directory.cluster_id,
             directory.incarnation,
@@ -107,6 +109,8 @@ class WiredNode:
             settings.peer_address,
             history=self.history.history,
             has_machine=ports.machine is not None,
+            machine_version=versioned.program.version if versioned else 0,
+            command_kinds=versioned.program.kinds if versioned else (),
         )
         definitions = ports.definitions()
         self.runtime = ports.runtime()
@@ -201,6 +205,10 @@ class WiredNode:
         listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
+        self.versions: MachineVersions | None = None
+        if versioned is not None:
+            versions = self.versions = MachineVersions(loop, versioned, directory, self.transport, self.levels)
+            self.service.admits_proposal = lambda data: guard.admits(data) and versions.admits(data)
         if ports.machine is not None:
             loop.observe(StallWatch(loop, self.handover, ports.randomness))
         self.disk_machine = ports.machine if isinstance(ports.machine, DiskDriver) else None
@@ -268,6 +276,7 @@ class WiredNode:
             configuration=ports.configuration_status,
             history=self.history.status,
             state_machine=self.identity.has_machine,
+            machine_version=lambda: self.versions.status() if self.versions else None,
             links=self._links,
             resources=effects.status,
             readiness=self.readiness,

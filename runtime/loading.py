@@ -11,6 +11,7 @@ from ..raft.node.apply.machines import Applier, PreparedState
 from ..storage.log.recovery import Recovered, Window
 from ..storage.log.store import FileLogStore
 from ..storage.snapshots.store import FileSnapshotStore, check_log_follows
+from .machine_versions import as_versioned
 from .machines import state_machines
 from .missing_machine import NoApplication
 from .ports import Ports, Settings
@@ -32,6 +33,8 @@ class Loaded(NamedTuple):
 def load(ports: Ports, settings: Settings) -> Loaded:
     """Raises the storage errors of recovery, and what the application's ``prepare`` raises."""
     directory, options = ports.directory, settings.options
+    if versioned := as_versioned(ports.machine):
+        versioned.program.require(directory.identity.machine_version, f"the log in {directory.path}")
     snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept)
     snapshot = snapshot_store.newest()
     with ports.while_loading():

@@ -89,6 +89,11 @@ class FeatureLevels(LoopObserver):
         """The level of the applied state."""
         return self._cluster.level
 
+    @property
+    def rises_on_demand(self) -> bool:
+        """Whether this is a new cluster whose level :meth:`require` can still raise."""
+        return bool(self._absent)
+
     def require(self, feature: str, level: int = 2) -> None:
         """Raises LevelTooLow if the cluster is below ``level``, or NotLeader if this node cannot tell."""
         if self.level >= level:

@@ -66,6 +66,7 @@ class NodeQueries:
     configuration: Callable[[], api.ConfigurationStatus]
     history: Callable[[], api.HistoryStatus]
     state_machine: bool
+    machine_version: Callable[[], api.MachineVersion | None]
     links: Callable[[], dict[str, api.Peer]]
     resources: Callable[[], dict[str, ResourceStatus]]
     readiness: Callable[[dict[str, ResourceStatus]], dict[str, api.Check]]
@@ -112,6 +113,8 @@ class NodeQueries:
             timing=self.timing,
             history=self.history(),
             state_machine=self.state_machine,
+            machine=self.machine_version(),
+            stalled=self.loop.applier.stalled,
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,

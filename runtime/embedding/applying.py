@@ -17,6 +17,7 @@ from ...raft.core.entry import Entry
 from .codec import Codec, dropped_fields
 from .dedupe import Ids, Remembered
 from .envelope import ApplyResult, Envelope, Status, decode_envelope, decode_version, encode_result, unwrap
+from .program import Program
 from .protocols import AnyMachine, ApplyContext, Digesting, takes_context
 
 _LOG = get_logger("fencepost.embedding")
@@ -45,6 +46,7 @@ class ProposalApplier(Generic[C, R]):
         self._machine: Any = machine
         self._takes_context = takes_context(machine)
         self.commands = commands
+        self.program = Program(machine, commands)
         self._results = results
         self.ids = Ids()
         self.applied = 0
@@ -60,6 +62,10 @@ class ProposalApplier(Generic[C, R]):
         """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
         self._unapplied: list[int] = []
         """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
+
+    @property
+    def commands_applied(self) -> int:
+        return self.applied
 
     def check_proposal(self, data: bytes) -> bytes:
         """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
@@ -88,12 +94,13 @@ class ProposalApplier(Generic[C, R]):
         """Return the encoded :class:`ApplyResult`. If the machine or codec raises, the ids are unchanged."""
         if not self._tracked_from:
             self._tracked_from = entry.index
-        envelope = decode_envelope(entry.data)
-        if envelope is None and (version := decode_version(entry.data)) is not None:
+        if (version := decode_version(entry.data)) is not None:
+            self.program.require(version, "the cluster")
             while self.version < version:
                 self._migrate(entry, self.version + 1)
                 self.version += 1
             return b""
+        envelope = decode_envelope(entry.data)
         if envelope is None or entry.index in self._skipped:
             detail = "not proposed by an embedded node" if envelope is None else "listed in skip_entries"
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)

@@ -25,7 +25,6 @@ from ...base.errors import ConfigurationError, TransportError
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
-_VERSION_HEAD = b"fpv" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
 MACHINES_LEVEL = 6
 """The feature level that machines on disk and versions of machines need."""
@@ -112,13 +111,20 @@ def decode_envelope(data: bytes) -> Envelope | None:
         return None
 
 
+_VERSION_HEAD = encode_envelope(Envelope("machine-version", None, bytes(4)))[:-4]
+
+
 def encode_version(version: int) -> bytes:
-    """The entry that raises the version of the application's machine. It needs ``MACHINES_LEVEL``."""
+    """The entry that raises the version of the application's machine. It needs ``MACHINES_LEVEL``.
+
+    It is an envelope with an id but no retention. Leaders refuse that from a client, also those of earlier releases,
+    and nodes and tools without the machine stop at it as at a command.
+    """
     return _VERSION_HEAD + version.to_bytes(4)
 
 
 def decode_version(data: bytes) -> int | None:
-    return int.from_bytes(data[4:]) if len(data) == 8 and data[:4] == _VERSION_HEAD else None
+    return int.from_bytes(data[-4:]) if data.startswith(_VERSION_HEAD) and len(data) == len(_VERSION_HEAD) + 4 else None
 
 
 def wrap(entry: bytes, dispensable: list[str]) -> bytes:

@@ -33,6 +33,9 @@ class Fields:
         """For the ``id`` of each record type: each field's type and default, by its key in the encoding."""
         self._learn(self._root)
         self.exist = bool(self._known)
+        tags = [getattr(each, "tag", None) for each in _alternatives(self._root)]
+        self.tags = () if None in tags else tuple(map(str, tags))
+        """The tags, if the type is a tagged struct or a union of them."""
 
     def unknown(self, data: bytes) -> set[str]:
         """The fields of the MessagePack ``data`` that decoding drops."""
@@ -88,6 +91,12 @@ class Fields:
         elif isinstance(kind, types.CollectionType) and isinstance(value, list):
             for item in value:
                 yield from self._walk(kind.item_type, item, f"{path}[]")
+
+
+def _alternatives(kind: types.Type) -> list[types.Type]:
+    if isinstance(kind, types.UnionType | types.Metadata):
+        return [each for inner in _inner_types(kind) for each in _alternatives(inner)]
+    return [kind]
 
 
 def _inner_types(kind: types.Type) -> tuple[types.Type, ...]:

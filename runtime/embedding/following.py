@@ -12,7 +12,7 @@ from ...raft.core.entry import Entry, EntryKind
 from ...raft.node.loop import RaftLoop
 from ..connection import LocalConnection
 from .applying import ProposalApplier
-from .envelope import decode_envelope
+from .envelope import decode_envelope, decode_version
 from .values import LogEntry
 from .watch import Watch
 
@@ -47,7 +47,7 @@ async def follow(
 
 def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:
     envelope = decode_envelope(entry.data) if entry.kind == EntryKind.EMBEDDED else None
-    if envelope is None:
+    if envelope is None or decode_version(entry.data) is not None:
         return None
     applied = machine.was_applied(entry.index, envelope)
     if applied is None:

@@ -60,7 +60,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
         """Decode a snapshot on any thread. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
         reading = iter(chunks)
-        head, ids = read_head(reading, on_disk=False)
+        head, ids = read_head(reading, self.program, on_disk=False)
         if head is not None and isinstance(self._machine, PreparingMachine):
             with self._naming("prepare"):
                 return Prepared(head, ids, self._machine.prepare(self._measured(reading)))

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from ...api.cluster import TransferLeader
 from ...api.members import Member, Membership
+from ...api.status import MachineVersion
 from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
 from ...base.times import Duration, seconds
 from ...base.units import SECOND
@@ -224,7 +225,8 @@ class Node(Generic[C, R]):
             use, self._use = self._use, None
             if use is not None and self._machine is not None:
                 # If ``apply`` raised, the applied count did not rise, but the machine's state may still have changed.
-                use.release(changed=self._machine.applied > 0 or (running is not None and running.failure is not None))
+                raised = running is not None and bool(running.failure or running.server.applier.stalled)
+                use.release(changed=raised or self._machine.applied > 0 or self._machine.version > 1)
 
     @on_owner_loop
     async def stopped(self) -> None:
@@ -310,13 +312,15 @@ class Node(Generic[C, R]):
             )
         within_s = TIMEOUT_S if given_s is None else given_s
         why = "no answer"
+        readable = partial(running.readable_index, stale=consistency == "stale")
         try:
             async with asyncio.timeout(within_s) as limit:
                 while True:
                     try:
                         if disk is None:
-                            return await reads.ask(lambda: (query(), applier.last_applied), Consistency(consistency))
-                        await reads.ask(lambda: None, Consistency(consistency))
+                            index, result = await reads.ask(lambda: (readable(), query()), Consistency(consistency))
+                            return result, index
+                        await reads.ask(readable, Consistency(consistency))
                         why = "its query has not finished"
                         return await disk.reads.ask(query, with_index=with_index)
                     except NotLeader as error:
@@ -489,6 +493,7 @@ class Node(Generic[C, R]):
         raft = loop.raft
         described = running.server.effects.status()
         age_ns = loop.stale_read_age_ns()
+        machine = running.server.versions.status() if running.server.versions else MachineVersion(1, 1, 1)
         return NodeStatus(
             node_id=raft.node_id,
             role="stopped" if stopped else raft.role.value,
@@ -504,4 +509,8 @@ class Node(Generic[C, R]):
             incarnation=running.server.directory.incarnation,
             removed=running.watch.removed,
             snapshot_error=running.server.snapshots.error,
+            machine_version=machine.version,
+            version_held_back_by=machine.held_back_by,
+            version_needs_cluster_upgrade=machine.needs_cluster_upgrade,
+            stalled=loop.applier.stalled,
         )

@@ -8,7 +8,7 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from ...base.errors import FencepostError, SnapshotFailed, TransportError
+from ...base.errors import FencepostError, NotLeader, SnapshotFailed, TransportError
 from ...base.forks import reset_signals_in_children
 from ...raft.core.events import TakeSnapshot
 from ..config.extensions import Extensions
@@ -79,6 +79,15 @@ class RunningNode:
             loop.feed(TakeSnapshot(loop.now()))
             await self.watch.leadership_changed(within_s=SNAPSHOT_POLL_S)
         return covered
+
+    def readable_index(self, *, stale: bool) -> int:
+        """The applied index. Raises :class:`NotLeader` if a query should not see the state now."""
+        applier, versions = self.server.applier, self.server.versions
+        if applier.stalled:  # The state may hold a part of the entry that failed.
+            raise NotLeader(applier.stalled)
+        if not stale and versions is not None and versions.is_rising():
+            raise NotLeader("the state machine is being migrated")
+        return applier.last_applied
 
     async def _when_failed(self) -> None:
         failure = await asyncio.shield(self.server.loop.failed)

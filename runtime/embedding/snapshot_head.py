@@ -14,6 +14,7 @@ from ...base.errors import StorageCorrupt, StorageFormatUnknown
 from ...raft.node.apply.plain_log import PlainLog
 from .dedupe import Ids, Remembered
 from .envelope import SNAPSHOT_MAGIC
+from .program import Program
 
 FORMAT_VERSION = 2
 _FIELDS_OF_FORMAT_1 = 3
@@ -74,10 +75,10 @@ def decode_head(chunk: bytes) -> Head:
         raise _unreadable(error) from error
 
 
-def read_head(chunks: Iterator[bytes], *, on_disk: bool) -> tuple[Head | None, Ids]:
+def read_head(chunks: Iterator[bytes], program: Program, *, on_disk: bool) -> tuple[Head | None, Ids]:
     """Read up to the application's chunks. There is no head if the snapshot is from before the first command.
 
-    Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`.
+    Raises :class:`StorageCorrupt`, :class:`StorageFormatUnknown` or :class:`MachineTooOld`.
     """
     first = next(chunks, b"")
     if not first.startswith(SNAPSHOT_MAGIC):
@@ -94,6 +95,7 @@ def read_head(chunks: Iterator[bytes], *, on_disk: bool) -> tuple[Head | None, I
             f"the snapshot is of a state machine {theirs}, and this program has one {own}",
             next_step=f"start the node with its machine {theirs}; to change the kind, copy the state to a new cluster",
         )
+    program.require(head.version, "the snapshot")
     records: list[Remembered] = []
     try:
         for _ in range(head.id_chunks):

@@ -85,6 +85,14 @@ class NodeStatus:
     """True once this node knows that it was removed from its cluster."""
     snapshot_error: str = ""
     """Why the state machine's last snapshot failed; empty if it did not. The log grows until one succeeds."""
+    machine_version: int = 1
+    """The cluster's version of the state machine, as far as this node has applied the log. It never falls."""
+    version_held_back_by: Mapping[str, str] = field(default_factory=dict)
+    """The members that keep the version below that of the newest program, each with the reason."""
+    version_needs_cluster_upgrade: bool = False
+    """Whether the version waits for ``fencepost cluster upgrade``."""
+    stalled: str = ""
+    """Why this node applies no entries; empty if it does. A stalled node still votes and forwards proposals."""
 
 
 @dataclass(frozen=True, slots=True)

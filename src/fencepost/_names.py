@@ -48,6 +48,7 @@ from .base.errors import (
     ScopeHeld as ScopeHeld,
     SnapshotFailed as SnapshotFailed,
     StaleLeader as StaleLeader,
+    MachineTooOld as MachineTooOld,
     StateMismatch as StateMismatch,
     StorageError as StorageError,
     TlsFailed as TlsFailed,

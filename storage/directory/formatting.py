@@ -54,6 +54,8 @@ class Identity(NamedTuple):
     text, so its wording is part of the format."""
     excluded: str = ""
     """Why the node takes no part in the cluster; empty if it does."""
+    machine_version: int = 1
+    """The highest version of an application's state machine that the node has applied."""
 
     @property
     def owner(self) -> Owner:
@@ -63,6 +65,8 @@ class Identity(NamedTuple):
 def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     """Above level 1 the file has format 2, so that versions without feature levels refuse the directory."""
     body = {name: value for name, value in identity._asdict().items() if value or name not in ("origin", "excluded")}
+    if identity.machine_version == 1:
+        del body["machine_version"]
     if identity.level == 1:
         del body["level"]
         write_state(disk, path, IDENTITY, body)
@@ -96,6 +100,7 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             level=level,
             origin=require_string(body.get("origin", "")),
             excluded=require_string(body.get("excluded", "")),
+            machine_version=int(body.get("machine_version", 1)),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error

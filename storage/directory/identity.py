@@ -177,6 +177,10 @@ class DataDirectory:
         """Record the feature level, so that older versions refuse the directory. Raises StorageError."""
         self._rewrite(self.identity._replace(level=level))
 
+    def record_machine_version(self, version: int) -> None:
+        """Record the state machine's version, so that older programs refuse the directory. Raises StorageError."""
+        self._rewrite(self.identity._replace(machine_version=version))
+
     def record_history(self, origin: str, excluded: str) -> None:
         """Durably record these fields of the identity. Raises StorageError."""
         self._rewrite(self.identity._replace(origin=origin, excluded=excluded))

@@ -355,6 +355,8 @@ LIMITS = {
         ),
         ("runtime.embedding.envelope:Retention.seconds", "Default `ProposalRetention.seconds`", "Oldest ids forgotten"),
         ("runtime.embedding.applying:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
+        ("runtime.embedding.program:MACHINE_VERSION_MAX", "`machine_version`", "The start fails"),
+        ("runtime.embedding.program:KINDS_BYTES_MAX", "Tags of all kinds of command", "New kinds are not refused"),
     ],
     "Clients and the command line": [
         ("transport.client.endpoints:ENDPOINTS_MAX", "Endpoints per client", ""),

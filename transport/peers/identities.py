@@ -64,6 +64,14 @@ class PeerIdentities:
         """The ids of former members."""
         self.has_machine: dict[str, bool] = {}
         """For each peer: whether it ran with an application's state machine at its latest handshake."""
+        self.machine_versions: dict[str, int] = {}
+        """For each peer: ``machine_version`` of its latest handshake."""
+        self.lacking_kinds: dict[str, set[str]] = {}
+        """The peers whose latest handshake lacked some of this node's kinds of command, with those kinds."""
+
+    def has_met(self, peer: str) -> bool:
+        """Whether the peer is known to have run, to this process, an earlier one or the log."""
+        return peer in self._known_instances
 
     def follow_record(self, instances: Mapping[str, str]) -> list[str]:
         """Adopt the instances that the log records. Returns the peers that were known under another."""
@@ -118,6 +126,10 @@ class PeerIdentities:
         self.history.adopt_origin(peer.node_id, peer.origin, dialled=dialled)
         self._remember(peer.node_id, peer.instance_id)
         self.has_machine[peer.node_id] = not peer.no_machine
+        self.machine_versions[peer.node_id] = peer.machine_version
+        self.lacking_kinds.pop(peer.node_id, None)
+        if peer.command_kinds and (lacking := {*self._node.command_kinds} - {*peer.command_kinds}):
+            self.lacking_kinds[peer.node_id] = lacking
 
     def _check_level(self, peer: Hello | Welcome) -> None:
         try:

@@ -100,6 +100,10 @@ class Hello(msgspec.Struct, frozen=True):
     """The founding, backup or recovery that a peer's log comes from (history.py); empty if it does not know."""
     no_machine: bool = False
     """Whether a peer runs without an application's state machine. Older peers do not say."""
+    machine_version: int = 0
+    """The version of a peer's state machine; 0 if it has none or does not say. Others accept ``Stalled``."""
+    command_kinds: tuple[str, ...] = ()
+    """The kinds of command that this machine decodes; empty if they are not known."""
     to_instance_id: str = ""
     """The instance under which the sender knows the recipient, if both are members."""
     token: str = ""
@@ -135,6 +139,8 @@ class Welcome(msgspec.Struct, frozen=True):
     peer_address: str = ""
     origin: str = ""
     no_machine: bool = False
+    machine_version: int = 0
+    command_kinds: tuple[str, ...] = ()
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

@@ -79,6 +79,9 @@ class LocalNode(NamedTuple):
     history: History | None = None
     has_machine: bool = True
     """Whether the node runs with an application's state machine."""
+    machine_version: int = 0
+    command_kinds: tuple[str, ...] = ()
+    """See :class:`~.codec.Hello`."""
 
     @property
     def bootstrap_digest(self) -> str:
@@ -116,6 +119,8 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         level_needs=FIRST_VERSIONS[level],
         origin="" if local.history is None else local.history.origin,
         no_machine=not local.has_machine,
+        machine_version=local.machine_version,
+        command_kinds=local.command_kinds,
     )
 
 

@@ -91,6 +91,7 @@ def summarise(answers: Answers) -> dict[str, Any]:
         "blocked_lanes": notes.blocked_lanes(newest.resources if newest else {}),
         "feature_level": newest.feature_level if newest else 1,
         "supported_level": newest.supported_level if newest else 1,
+        "machine": newest.machine if newest else None,
         "resources": newest.resources if newest else {},
         "sources": newest.sources if newest else {},
         "findings": findings_of(newest) if newest else [],
@@ -105,6 +106,7 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
             "leader": None, "commit": None, "applied": None, "snapshot_index": None, "activation": {},
             "pending": None, "error": failure_text(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
             "state_digest": None, "outbox": {}, "tls": {}, "scheduled": None, "history": {},
+            "machine": None, "stalled": None,
         }  # fmt: skip
     return {
         "endpoint": endpoint,
@@ -130,6 +132,8 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
         "outbox": answer.outbox,
         "tls": answer.tls,
         "history": answer.history,
+        "machine": answer.machine,
+        "stalled": answer.stalled or None,
         "uptime_s": answer.uptime_s,
         "pid": answer.pid,
         "version": answer.version,
@@ -156,6 +160,7 @@ def _footer(answers: Answers, render: Renderer) -> Iterator[str]:
         retention = retention_text(outbox.retention_ns, outbox.retention_count)
         yield f"commands: {outbox.operations:,} remembered, {outbox.forgotten:,} forgotten; retention {retention}"
     yield from level_lines(newest) if leader else ()
+    yield from notes.machine_lines(newest)
     yield from notes.tls_lines(nodes, render)
     yield from health_notes.status_lines(newest, render)
     yield from notes.blocked_lane_lines(newest.resources)

@@ -45,6 +45,8 @@ _SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
 def node_notes(status: Status) -> Iterator[str]:
     if status.history.excluded:
         yield "excluded: it does not vote or lead"
+    if status.stalled:
+        yield f"stalled: {status.stalled}"
     if halts := tuple(each.message for each in halts_of(status)):
         yield "halted"
     for name, each in status.resources.items():
@@ -73,6 +75,17 @@ def member_lines(status: Status) -> Iterator[str]:
         yield f"a membership change is in progress: from {' '.join(status.outgoing)} to {' '.join(status.voters)}"
     if status.learners:
         yield f"learners, which do not vote: {' '.join(status.learners)}"
+
+
+def machine_lines(status: Status) -> Iterator[str]:
+    if (machine := status.machine) is None or machine.newest == 1:
+        return
+    line = f"machine version {machine.version}"
+    if reasons := [f"{node} {reason}" for node, reason in machine.held_back_by.items()]:
+        line += f"; version {machine.newest} is held back: {', '.join(reasons)}"
+    if machine.needs_cluster_upgrade:
+        line += f"; version {machine.newest} needs a higher feature level:  fencepost cluster upgrade"
+    yield line
 
 
 def stages_text(election: Election) -> str:

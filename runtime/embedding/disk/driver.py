@@ -24,6 +24,7 @@ from ....storage.directory.identity import DataDirectory
 from ....storage.failures import is_full
 from ....storage.snapshots.store import FileSnapshotStore
 from ..dedupe import Ids
+from ..envelope import decode_version
 from ..snapshot_head import Head, Position, read_head
 from .bookmarks import Home
 from .reads import DiskReads
@@ -44,6 +45,9 @@ class DiskDriver(LoopObserver):
     def __init__(self, state: DiskState[Any, Any]) -> None:
         self.state = state
         self.check_proposal = state.check_proposal
+        self.program = state.program
+        self.version = 1
+        """The cluster's version at the applied index. The state's own is ahead of this during a batch."""
         self.busy = True
         self.staged_index = 0
         self.entry_ns: float = ENTRY_NS_MIN
@@ -53,6 +57,10 @@ class DiskDriver(LoopObserver):
         self._adopted: _Prepared = (None, Ids())
         self._installs = 0
         """Counts the snapshots that have replaced the state. Each makes the results of earlier jobs obsolete."""
+
+    @property
+    def commands_applied(self) -> int:
+        return self.state.applied
 
     # -- starting and closing -----------------------------------------------------------------------
 
@@ -123,6 +131,7 @@ class DiskDriver(LoopObserver):
         self._loop.executor.backlog.resume()
 
     def apply(self, entry: Entry) -> bytes:
+        self.version = max(self.version, decode_version(entry.data) or 1)
         return self._results.popleft()
 
     def state_digest(self) -> bytes:
@@ -145,12 +154,13 @@ class DiskDriver(LoopObserver):
     def prepare(self, chunks: Iterable[bytes]) -> _Prepared:
         """Read the ids. The application's chunks are read again later, if the core decides to use this snapshot."""
         reading = iter(chunks)
-        prepared = read_head(reading, on_disk=True)
+        prepared = read_head(reading, self.program, on_disk=True)
         skip(reading)
         return prepared
 
     def adopt(self, prepared: _Prepared) -> None:
         self._adopted, self.busy = prepared, True
+        self.version = prepared[0].version if prepared[0] else 1
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.adopt(self.prepare(chunks))

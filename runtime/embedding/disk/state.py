@@ -84,6 +84,7 @@ class DiskState(ProposalApplier[C, R]):
                     self._replayed |= newest.results
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
+            self.program.require(newest.version, f"the state of {self.name}")
             if has_gap:
                 raise mismatch(self.name, "is ahead of the data directory, which must be an older copy")
             self.stored = newest.position

@@ -1,0 +1,64 @@
+"""A cluster whose nodes run different releases of an application."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import json
+from collections.abc import Callable
+from typing import Any
+
+from fencepost.testing import Cluster, simulate
+
+
+class Journal:
+    def __init__(self) -> None:
+        self.lines: list[Any] = []
+
+    def snapshot(self):
+        return [json.dumps(self.lines).encode()]
+
+    def restore(self, chunks):
+        self.lines = json.loads(b"".join(chunks))
+
+
+class Fleet(Cluster):
+    """Node ``n1`` runs the first of ``programs``, and so on. A program on disk is called with its path."""
+
+    def __init__(self, *programs: Callable[..., Any], on_disk: bool = False, **options: Any) -> None:
+        self.programs = {f"n{number}": each for number, each in enumerate(programs, 1)}
+        super().__init__(len(programs), machine=lambda path: self.programs[path.stem](*[path][:on_disk]), **options)
+
+    async def deploy(self, program: Callable[..., Any], *names: str) -> None:
+        for name in names:
+            self.programs[name] = program
+            await self.restart(name)
+
+    async def lines(self, name: str) -> list[Any]:
+        return await self.nodes[name].read(lambda: list(self.machines[name].lines))
+
+    async def reaches(self, version: int) -> None:
+        await until(lambda: all(node.status.machine_version == version for node in self.nodes.values()))
+
+    async def failures(self) -> list[Any]:
+        """Wait until all nodes have failed, and close them."""
+        async with asyncio.timeout(60):
+            errors = await asyncio.gather(*(node.stopped() for node in self.nodes.values()), return_exceptions=True)
+        await self.stop(*self.names)
+        return errors
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110 - no event tells of a change of status
+            await asyncio.sleep(0.02)
+
+
+def simulated(test):
+    """Run an async test on virtual time."""
+
+    @functools.wraps(test)
+    def run(*arguments, **named):
+        simulate(test(*arguments, **named), seed=1)
+
+    return run
