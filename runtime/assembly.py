@@ -190,6 +190,7 @@ class WiredNode:
             ports.sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
         )
         loop.observe(self.sources)
+        stalls = StallWatch(loop, self.transport, self.handover, ports.randomness)
         self.health = HealthMonitor(
             loop,
             self.machine,
@@ -197,6 +198,7 @@ class WiredNode:
             self.sources,
             history=self.history.status,
             cluster_id=directory.cluster_id,
+            stalled=lambda: {node: report.reason for node, report in sorted(stalls.reports().items())},
             stall_after_ns=settings.stall_after_ns,
         )
         loop.observe(self.health.progress)
@@ -210,7 +212,8 @@ class WiredNode:
             versions = self.versions = MachineVersions(loop, versioned, directory, self.transport, self.levels)
             self.service.admits_proposal = lambda data: guard.admits(data) and versions.admits(data)
         if ports.machine is not None:
-            loop.observe(StallWatch(loop, self.handover, ports.randomness))
+            loop.peer_stalled = stalls.heard
+            loop.observe(stalls)
         self.disk_machine = ports.machine if isinstance(ports.machine, DiskDriver) else None
         if self.disk_machine is not None:
             guard.require_level = lambda: self.levels.require("a state machine on disk", MACHINES_LEVEL)

@@ -38,6 +38,7 @@ class HealthMonitor(LoopObserver):
         *,
         history: Callable[[], HistoryStatus],
         cluster_id: str,
+        stalled: Callable[[], dict[str, str]],
         stall_after_ns: int,
     ) -> None:
         self._loop = loop
@@ -45,6 +46,7 @@ class HealthMonitor(LoopObserver):
         self._effects = effects
         self._sources = sources
         self._history = history
+        self._stalled = stalled
         self._cluster_id = cluster_id
         self._stall_after_ns = stall_after_ns
         self.progress = ProgressWatch(loop, machine, effects, stall_after_ns)
@@ -96,6 +98,7 @@ class HealthMonitor(LoopObserver):
             sources=sources,
             disagreements=[astuple(each) for each in messages.disagreements()],
             lost_effects=messages.lost_effects(),
+            stalled_nodes=self._stalled(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
         )
 

@@ -1,7 +1,11 @@
-"""A node that cannot apply entries (``Applier.stalled``) says so, and does not stay the leader.
+"""What a node does while it cannot apply entries (``Applier.stalled``).
 
-It still takes part in elections, because it may have the longest log. As the leader it brings another voter's log up to
-date, and then hands over.
+An entry that fails here may come from a newer program, on which it works. Stopping could then cost the cluster its
+majority, so the node goes on voting and storing entries, and tells the other members. If the same entry fails on every
+voter, no node can go on, and they all stop with the application's error.
+
+A stalled node still takes part in elections, because it may have the longest log. As the leader it brings another
+voter's log up to date, and then hands over.
 """
 
 from __future__ import annotations
@@ -10,35 +14,114 @@ from ..api.cluster import TransferLeader
 from ..api.handlers.transfer import TransferCalls
 from ..base.logs import get_logger
 from ..raft.core.events import Role, RoleChange
+from ..raft.core.messages import Stalled
+from ..raft.node.apply.machines import CannotApply
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
 from ..raft.ports import Randomness
+from .ports import PeerNetwork
 
 _LOG = get_logger("fencepost.node")
 
+REPORT_LIFE_TIMEOUTS = 3
+"""A report counts for this many election timeouts. Without a leader, a node's loop may rest for two."""
+
 
 class StallWatch(LoopObserver):
-    def __init__(self, loop: RaftLoop, transfers: TransferCalls, randomness: Randomness) -> None:
+    def __init__(self, loop: RaftLoop, network: PeerNetwork, transfers: TransferCalls, randomness: Randomness) -> None:
         self._loop = loop
+        self._network = network
         self._transfers = transfers
         self._randomness = randomness
         self._logged = ""
-        self._again_at = 0
+        self._report_at = self._hand_over_at = 0
+        self._last_index_at_start = loop.raft.log.last_index
+        self._heard: dict[str, tuple[Stalled, int, int]] = {}
+        """For each peer: its latest report, when that expires, and the boot of the process that sent it."""
+        self._stopping = False
+
+    def heard(self, peer: str, report: Stalled) -> None:
+        expires_at = self._loop.now() + REPORT_LIFE_TIMEOUTS * self._loop.raft.options.election_timeout
+        self._heard[peer] = (report, expires_at, self._network.identities.boot_of(peer))
+        self._loop.wake()
+
+    def reports(self) -> dict[str, Stalled]:
+        """The members that are stalled, including this node."""
+        loop, boot_of = self._loop, self._network.identities.boot_of
+        found = {
+            peer: report
+            for peer, (report, expires_at, boot) in self._heard.items()
+            if loop.now() < expires_at and boot == boot_of(peer) and peer in loop.raft.configuration.members
+        }
+        if reason := loop.applier.stalled:
+            index = loop.applier.failure.index if loop.applier.failure else 0
+            found[loop.raft.node_id] = Stalled(reason, index, index <= self._last_index_at_start, self._stopping)
+        return found
 
     def role_changed(self, change: RoleChange) -> None:
         # A new leader first waits for a round of answers.
-        self._again_at = max(self._again_at, self._loop.now() + self._loop.raft.options.heartbeat_interval)
+        self._hand_over_at = max(self._hand_over_at, self._loop.now() + self._loop.raft.options.heartbeat_interval)
 
     def before_turn_ends(self, now: int) -> None:
-        raft, reason = self._loop.raft, self._loop.applier.stalled
+        loop = self._loop
+        reason, failure = loop.applier.stalled, loop.applier.failure
         if reason and reason != self._logged:
-            _LOG.error("applying_stalled", applied_index=self._loop.applier.last_applied, reason=reason)
+            cause = failure and failure.__cause__
+            _LOG.error("applying_stalled", applied_index=loop.applier.last_applied, reason=reason, exc_info=cause)
         self._logged = reason
-        if not reason or raft.role is not Role.LEADER or now < self._again_at:
+        if not reason:
             return
-        # Choose by chance, so that two stalled nodes do not always choose each other.
-        answering = [peer for peer in raft.voting_peers if raft.progress[peer].heard]
-        if answering:
-            self._again_at = now + raft.options.election_timeout
-            target = answering[self._randomness.between(0, len(answering) - 1)]
+        if failure is not None and not self._stopping and self._fails_on_every_voter(failure):
+            self._stopping, self._report_at = True, now
+            # The other members get a moment to hear of it, and to send their own reports.
+            wait_ns = loop.raft.options.heartbeat_interval if self._peers() else 0
+            loop.event_loop.call_later(wait_ns / 1e9, loop.guarded(self._stop), failure)
+        if now >= self._report_at:
+            self._report_at = now + loop.raft.options.heartbeat_interval
+            own = self.reports()[loop.raft.node_id]
+            for peer in filter(self._network.identities.machine_versions.get, self._peers()):
+                self._network.send(peer, own)
+        if loop.raft.role is Role.LEADER and now >= self._hand_over_at:
+            self._hand_over(now)
+
+    def _peers(self) -> list[str]:
+        return [node for node in self._loop.raft.configuration.members if node != self._loop.raft.node_id]
+
+    def _hand_over(self, now: int) -> None:
+        raft, stalled = self._loop.raft, self.reports()
+        if able := [peer for peer in raft.voting_peers if raft.progress[peer].heard and peer not in stalled]:
+            self._hand_over_at = now + raft.options.election_timeout
+            # Choose by chance, so that a voter that cannot take over is not chosen for ever.
+            target = able[self._randomness.between(0, len(able) - 1)]
             self._transfers.transfer_leader(TransferLeader(target), lambda body, error: None)
+
+    # -- an entry that no node can apply ------------------------------------------------------------
+
+    def _failing(self, failure: CannotApply) -> dict[str, Stalled]:
+        return {node: report for node, report in self.reports().items() if report.failed_index == failure.index}
+
+    def _fails_on_every_voter(self, failure: CannotApply) -> bool:
+        raft, failing, links = self._loop.raft, self._failing(failure), self._network.links()
+        # Wait until each voter can be told, or that voter would never learn why the others have gone.
+        told = {node for node in failing if node == raft.node_id or (node in links and links[node].connected)}
+        voters = {*raft.configuration.voters, *raft.configuration.outgoing}
+        return any(report.stopping for report in failing.values()) or (bool(voters) and voters <= told)
+
+    def _stop(self, failure: CannotApply) -> None:
+        self._stopping = self._loop.applier.failure is failure  # A snapshot may have taken the node past the entry.
+        if self._stopping and not self._loop.stopped:
+            error = failure.__cause__ or failure
+            if failure.is_command:
+                error.add_note(self._remedy(failure))
+            self._loop.fail(error)
+
+    def _remedy(self, failure: CannotApply) -> str:
+        """Advise skipping the command only if no other node can have applied it."""
+        raft, failing = self._loop.raft, self._failing(failure)
+        skip = f"correct the program, or start every node with Node(..., skip_entries=[{failure.index}])"
+        members = {*raft.configuration.members, *raft.configuration_at(failure.index)[1].members}
+        if members <= failing.keys() and not any(report.replayed for report in failing.values()):
+            return skip
+        if members == {raft.node_id}:
+            return f"{skip}, which discards the command even if an earlier program applied it"
+        return "correct the program, or deploy the one that proposed the command; it may have been acknowledged"

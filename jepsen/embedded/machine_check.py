@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError
 from ...raft.core.entry import Entry, EntryKind
+from ...raft.node.apply.machines import CannotApply
 from ...raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from ...runtime.embedding.admission import check_methods
 from ...runtime.embedding.codec import Codec, checked, codecs_of
@@ -134,7 +135,8 @@ class _Run:
             if verdict.status == Status.APPLIED:
                 return flatten(self._results.decode(verdict.result), "result")
         except Exception as error:
-            raise StateMachineFaulty(f"command {self.position} raised {error!r}") from error
+            cause = error.__cause__ if isinstance(error, CannotApply) else error
+            raise StateMachineFaulty(f"command {self.position} raised {cause!r}") from cause
         raise StateMachineFaulty(f"command {self.position} was applied, but {verdict.detail}")
 
     def advance(self, position: int) -> None:

@@ -16,7 +16,15 @@ from ...outbox.requests import Answer
 from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Durable, Event, Propose, Receive, Role, Tick
 from ...raft.core.invariants import Summary
-from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQuery, ClockReading, Message, StateDigest
+from ...raft.core.messages import (
+    AppendEntries,
+    AppendEntriesResponse,
+    ClockQuery,
+    ClockReading,
+    Message,
+    Stalled,
+    StateDigest,
+)
 from ..sim.memory_resource import MemoryStore
 from ..sim.observer import Observer
 from ..sim.resource import OutsideResource, ResourceCall
@@ -293,7 +301,7 @@ class Properties(Observer):
         if kind is AppendEntries:
             if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]  # kind is the message's type.
                 return
-        elif kind in (StateDigest, ClockQuery, ClockReading):
+        elif kind in (StateDigest, Stalled, ClockQuery, ClockReading):
             return  # These messages say nothing about the sender's term or log.
         elif (
             kind is AppendEntriesResponse

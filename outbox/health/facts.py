@@ -123,5 +123,7 @@ class Facts:
     disagreements: Sequence[tuple[str, str, str, str, bool]] = ()
     """For each source or fence that contradicts the log: subject, name, message, remedy, and whether work is halted."""
     lost_effects: Mapping[str, Cause] = field(default_factory=dict)
+    stalled_nodes: Mapping[str, str] = field(default_factory=dict)
+    """The reason why a member applies no entries, by node."""
     history_conflicts: Mapping[str, str] = field(default_factory=dict)
     """The reason why a node's history is not the cluster's, by node."""

@@ -106,6 +106,8 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
 
 def known_causes(facts: Facts) -> Iterator[Finding]:
     found = partial(Finding, "cluster", facts.cluster_id)
+    for node, reason in facts.stalled_nodes.items():
+        yield found(Severity.DEGRADED, "node-stalled", f"{node} is stalled: {reason}", "fencepost status")
     for node, reason in facts.history_conflicts.items():
         message = f"{node} has another history: {reason}"
         yield found(Severity.DEGRADED, "history-conflict", message, "fencepost explain HISTORY_CONFLICT")

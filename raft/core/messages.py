@@ -150,6 +150,22 @@ class StateDigest(NamedTuple):
         return 0
 
 
+class Stalled(NamedTuple):
+    """The sender applies no entries. It repeats this while that lasts. Handled outside the core."""
+
+    reason: str
+    failed_index: int
+    """The entry that its state machine failed on, or 0 if it waits for a state."""
+    replayed: bool
+    """Whether an earlier process of the sender had that entry, and so may have applied it."""
+    stopping: bool
+    """Whether the sender stops, because the entry fails on every voter."""
+
+    @property
+    def term(self) -> int:
+        return 0
+
+
 class ClockQuery(NamedTuple):
     """Asks for the receiver's wall clock. Handled by ``raft.node.cluster_time``, never by the core."""
 
@@ -185,6 +201,7 @@ Message = (
     | ReadIndex
     | ReadIndexResponse
     | StateDigest
+    | Stalled
     | ClockQuery
     | ClockReading
 )

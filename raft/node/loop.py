@@ -37,7 +37,7 @@ from ..core.events import (
     Transition,
     Unreachable,
 )
-from ..core.messages import ClockQuery, ClockReading, Message, StateDigest
+from ..core.messages import ClockQuery, ClockReading, Message, Stalled, StateDigest
 from ..core.step import Raft
 from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
@@ -81,6 +81,7 @@ class RaftLoop:
         self.divergence: DivergenceWatch | None = None
         self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
         """Disconnects a peer, and gives it the error when it reconnects."""
+        self.peer_stalled: Callable[[str, Stalled], None] = lambda peer, report: None
         self.outcomes_awaited: Callable[[], bool] = lambda: True
         """Whether any client waits for a command to finish."""
         self.stopped = False
@@ -222,6 +223,8 @@ class RaftLoop:
         if type(message) is StateDigest:
             if self.divergence is not None and not self.stopped:
                 self.divergence.heard(source, message)
+        elif type(message) is Stalled:
+            self.peer_stalled(source, message)
         elif type(message) is ClockQuery or type(message) is ClockReading:
             if not self.stopped:
                 self.cluster_time.receive(source, message)

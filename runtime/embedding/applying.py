@@ -9,11 +9,12 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
 
-from ...base.errors import CommandInvalid, FieldUnknown, StorageError
+from ...base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageError
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...outbox.state.codec import Command, check_command
 from ...raft.core.entry import Entry
+from ...raft.node.apply.machines import CannotApply
 from .codec import Codec, dropped_fields
 from .dedupe import Ids, Remembered
 from .envelope import ApplyResult, Envelope, Status, decode_envelope, decode_version, encode_result, unwrap
@@ -33,12 +34,16 @@ RESULT_BYTES_MAX = 1 << 20
 WARN_EVERY_NS = 60 * SECOND
 """The least cluster time between two warnings about dropped fields."""
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
+_UPGRADE = "upgrade the program on this node"
 _DIGEST = struct.Struct(">BQQQQ")
 _DIGEST_VERSION = 1
 
 
 class ProposalApplier(Generic[C, R]):
     """Decodes, deduplicates and applies proposals."""
+
+    _passed_on: tuple[type[Exception], ...] = (StorageError,)
+    """The exceptions from ``apply`` that do not mean that the program fails on the command."""
 
     def __init__(
         self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
@@ -91,14 +96,11 @@ class ProposalApplier(Generic[C, R]):
         return data
 
     def apply(self, entry: Entry) -> bytes:
-        """Return the encoded :class:`ApplyResult`. If the machine or codec raises, the ids are unchanged."""
+        """Return the encoded :class:`ApplyResult`. Raises :class:`CannotApply`, and then leaves the ids unchanged."""
         if not self._tracked_from:
             self._tracked_from = entry.index
         if (version := decode_version(entry.data)) is not None:
-            self.program.require(version, "the cluster")
-            while self.version < version:
-                self._migrate(entry, self.version + 1)
-                self.version += 1
+            self._raise_version(entry, version)
             return b""
         envelope = decode_envelope(entry.data)
         if envelope is None or entry.index in self._skipped:
@@ -123,10 +125,26 @@ class ProposalApplier(Generic[C, R]):
         self.ids.remember(record, envelope.retention)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
 
+    def _raise_version(self, entry: Entry, version: int) -> None:
+        try:
+            self.program.require(version, "the cluster")
+        except MachineTooOld as error:
+            raise CannotApply(f"{error.message}; {_UPGRADE}", entry.index, is_command=False) from error
+        while self.version < version:
+            self._migrate(entry, self.version + 1)
+            self.version += 1
+
     def _migrate(self, entry: Entry, version: int) -> None:
-        if hasattr(self._machine, "migrate"):
-            with self._naming("migrate"):
+        try:
+            if hasattr(self._machine, "migrate"):
                 self._machine.migrate(ApplyContext(entry.index, entry.term, entry.time_ns, version))
+        except (StorageError, OSError):
+            raise
+        except Exception as error:
+            what = f"the migration to version {version} failed at entry {entry.index}"
+            remedy = "correct the migration and start the node again; an older program cannot pass this entry"
+            error.add_note(f"{what}; {remedy}")
+            raise CannotApply(f"{what} ({_described(error)}); {remedy}", entry.index, is_command=False) from error
 
     def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
         try:
@@ -140,12 +158,12 @@ class ProposalApplier(Generic[C, R]):
                 )
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
-        except StorageError:
-            raise  # The command is not at fault.
+        except self._passed_on:
+            raise
         except Exception as error:
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
-            error.add_note(f"correct the program, or start every node with Node(..., skip_entries=[{entry.index}])")
-            raise
+            reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
+            raise CannotApply(reason, entry.index, is_command=True) from error
         self.applied += 1
         try:
             data = own_bytes(self._results.encode(result))
@@ -205,6 +223,10 @@ def own_bytes(given: bytes) -> bytes:
 def short_text(error: object) -> str:
     """An application's error message, made short and encodable."""
     return str(error)[:1000].encode(errors="backslashreplace").decode()
+
+
+def _described(error: Exception) -> str:
+    return f"{type(error).__name__}: {short_text(error)!r}"
 
 
 def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:

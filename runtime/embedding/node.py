@@ -324,15 +324,15 @@ class Node(Generic[C, R]):
                         why = "its query has not finished"
                         return await disk.reads.ask(query, with_index=with_index)
                     except NotLeader as error:
-                        why = applier.stalled or error.message
+                        why = error.message
                     running.check()
                     await running.watch.leadership_changed(within_s=READ_PAUSE_S)
         except TimeoutError as error:
             if not limit.expired():
                 raise  # Raised by the query itself.
             raise NoLeader(
-                f"no quorum confirmed a read within {within_s:g} s: {why}",
-                next_step='retry, or use consistency="stale"',
+                f"no quorum confirmed a read within {within_s:g} s: {applier.stalled or why}",
+                next_step="read on another node" if applier.stalled else 'retry, or use consistency="stale"',
             ) from error
 
     @on_owner_loop

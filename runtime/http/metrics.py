@@ -59,7 +59,8 @@ def scrape(node: WiredNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
     # The findings come first, because they update the health of resources and sources.
-    for section in (_findings, _node, _peers, _disk, _elections, _scopes, _commands, _resources, _sources, _effects):
+    of_node = (_node, _machine, _peers, _disk, _elections)
+    for section in (_findings, *of_node, _scopes, _commands, _resources, _sources, _effects):
         section(out, node)
     registry.register(out)
     return generate_latest(registry), CONTENT_TYPE_LATEST
@@ -109,6 +110,22 @@ def _node(out: _Scrape, node: WiredNode) -> None:
     out.histogram("loop_lag_seconds", "How late the timer of the node's loop fired.").add(loop.lag)
     out.gauge("loop_lag_max_seconds", "The longest loop lag since the node started.").add(loop.longest_lag_ns / 1e9)
     out.counter("log_lines_dropped", "Log lines dropped because stderr was not read in time.").add(dropped_lines())
+
+
+def _machine(out: _Scrape, node: WiredNode) -> None:
+    version = out.gauge("machine_version", "The cluster's version of an embedded state machine.")
+    supported = out.gauge("machine_version_supported", "The version of this program's state machine.")
+    held = out.gauge("machine_version_held_back", "1 for each member, or `feature level`, that holds the version back.")
+    stalled = out.gauge("applying_stalled", "1 while an embedded state machine cannot apply the log.")
+    if node.versions is not None:
+        status = node.versions.status()
+        version.add(status.version)
+        supported.add(status.supported)
+        for member in status.held_back_by:
+            held.add(1, by=member)
+        if status.needs_cluster_upgrade:
+            held.add(1, by="feature level")
+        stalled.add(bool(node.applier.stalled))
 
 
 def _peers(out: _Scrape, node: WiredNode) -> None:

@@ -24,6 +24,7 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
     SnapshotWanted,
+    Stalled,
     StateDigest,
     TimeoutNow,
 )
@@ -62,6 +63,7 @@ MESSAGES: list[Message] = [
     ReadIndex(3, 9),
     ReadIndexResponse(3, 9, 41),
     ClockQuery(5),
+    Stalled("entry 7 cannot be applied", 7, False, True),
     ClockReading(5, 1_700_000_000_000_000_000),
     SnapshotWanted(3, 40),
     StateDigest(2000, [MachineDigest(2, bytes(range(9))), MachineDigest(3, b"")]),

@@ -73,6 +73,10 @@ class PeerIdentities:
         """Whether the peer is known to have run, to this process, an earlier one or the log."""
         return peer in self._known_instances
 
+    def boot_of(self, peer: str) -> int:
+        """The boot number of the peer's latest process; 0 if none has connected."""
+        return self._processes.get((peer, self._known_instances.get(peer, "")), (0, ""))[0]
+
     def follow_record(self, instances: Mapping[str, str]) -> list[str]:
         """Adopt the instances that the log records. Returns the peers that were known under another."""
         corrected = []

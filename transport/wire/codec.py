@@ -49,6 +49,8 @@ class FrameType(IntEnum):
     CLOCK_READING = 29
     SNAPSHOT_WANTED = 30
     """From feature level 6."""
+    STALLED = 31
+    """Sent only to peers that announced a ``machine_version``."""
     SUBMIT = 32
     PROPOSE = 33
     ANSWER = 34
@@ -101,7 +103,7 @@ class Hello(msgspec.Struct, frozen=True):
     no_machine: bool = False
     """Whether a peer runs without an application's state machine. Older peers do not say."""
     machine_version: int = 0
-    """The version of a peer's state machine; 0 if it has none or does not say. Others accept ``Stalled``."""
+    """The version of a peer's state machine; 0 if it has none or does not say. Above 0, it accepts ``Stalled``."""
     command_kinds: tuple[str, ...] = ()
     """The kinds of command that this machine decodes; empty if they are not known."""
     to_instance_id: str = ""
@@ -197,6 +199,7 @@ _MESSAGE_TYPES: dict[type[Any], FrameType] = {
     messages.StateDigest: FrameType.STATE_DIGEST,
     messages.ClockQuery: FrameType.CLOCK_QUERY,
     messages.ClockReading: FrameType.CLOCK_READING,
+    messages.Stalled: FrameType.STALLED,
     messages.SnapshotWanted: FrameType.SNAPSHOT_WANTED,
 }
 

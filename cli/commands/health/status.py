@@ -91,7 +91,7 @@ def summarise(answers: Answers) -> dict[str, Any]:
         "blocked_lanes": notes.blocked_lanes(newest.resources if newest else {}),
         "feature_level": newest.feature_level if newest else 1,
         "supported_level": newest.supported_level if newest else 1,
-        "machine": newest.machine if newest else None,
+        "machine": notes.machine_of(nodes),
         "resources": newest.resources if newest else {},
         "sources": newest.sources if newest else {},
         "findings": findings_of(newest) if newest else [],
@@ -160,7 +160,7 @@ def _footer(answers: Answers, render: Renderer) -> Iterator[str]:
         retention = retention_text(outbox.retention_ns, outbox.retention_count)
         yield f"commands: {outbox.operations:,} remembered, {outbox.forgotten:,} forgotten; retention {retention}"
     yield from level_lines(newest) if leader else ()
-    yield from notes.machine_lines(newest)
+    yield from notes.machine_lines(nodes)
     yield from notes.tls_lines(nodes, render)
     yield from health_notes.status_lines(newest, render)
     yield from notes.blocked_lane_lines(newest.resources)

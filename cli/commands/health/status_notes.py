@@ -8,7 +8,7 @@ from typing import Any
 from ....api.cluster import Election
 from ....api.findings import halts_of
 from ....api.method import to_wire
-from ....api.status import SourceStatus, Status
+from ....api.status import MachineVersion, SourceStatus, Status
 from ....base.settings import format_duration
 from ....base.values import suggested
 from ....outbox.status import BlockedLane, ResourceStatus
@@ -77,8 +77,14 @@ def member_lines(status: Status) -> Iterator[str]:
         yield f"learners, which do not vote: {' '.join(status.learners)}"
 
 
-def machine_lines(status: Status) -> Iterator[str]:
-    if (machine := status.machine) is None or machine.newest == 1:
+def machine_of(nodes: Sequence[Status]) -> MachineVersion | None:
+    """The leader may be of an earlier release, or lack the machine."""
+    knowing = [each for each in nodes if each.machine]
+    return best_informed(knowing).machine if knowing else None
+
+
+def machine_lines(nodes: Sequence[Status]) -> Iterator[str]:
+    if (machine := machine_of(nodes)) is None or machine.newest == 1:
         return
     line = f"machine version {machine.version}"
     if reasons := [f"{node} {reason}" for node, reason in machine.held_back_by.items()]:

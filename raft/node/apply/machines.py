@@ -79,6 +79,11 @@ class LevelAwareMachine(Protocol):
 class CannotApply(Exception):
     """A machine cannot apply an entry that other nodes may be able to. See :attr:`Applier.stalled`."""
 
+    def __init__(self, reason: str, index: int, *, is_command: bool) -> None:
+        """Raise it from the error that is to stop the node if the entry fails everywhere."""
+        super().__init__(reason)
+        self.index, self.is_command = index, is_command
+
 
 class Captured(NamedTuple):
     """The state at one index. The contents may be read once, on any thread, until ``release`` is called."""
@@ -144,6 +149,8 @@ class Applier:
         self.last_applied = 0
         self.stalled = ""
         """Why this node applies nothing until a restart or a snapshot helps. It still votes and stores entries."""
+        self.failure: CannotApply | None = None
+        """What stalled the node, if that was an entry."""
         self.loading = ""
         """Says so while a background machine has yet to reach ``last_applied``, because it loads a snapshot."""
         self.point_entries = point_entries
@@ -186,8 +193,11 @@ class Applier:
                 self._points.append((point, self.digests()))
             self._apply_all(entries[len(results) :], results)
         except CannotApply as error:
-            self.stalled = str(error)
+            self.stall(error)
         return results
+
+    def stall(self, failure: CannotApply) -> None:
+        self.stalled, self.failure = str(failure), failure
 
     def digests(self) -> Digests:
         """The current digests by entry kind, for the machines that have one."""
@@ -278,7 +288,7 @@ class Applier:
             if isinstance(machine, PreparingMachine):
                 machine.adopt(prepared.by_kind[kind])
         self._activate()
-        self.last_applied, self.stalled = last_index, ""
+        self.last_applied, self.stalled, self.failure = last_index, "", None
 
 
 def _read(machine: Machine, volumes: Iterable[Volume], chunks: Iterator[bytes]) -> Any:

@@ -112,7 +112,7 @@ class DiskDriver(LoopObserver):
             if installs != self._installs:
                 return
             if isinstance(batch, CannotApply):
-                self._loop.applier.stalled = str(batch)
+                self._loop.applier.stall(batch)
             else:
                 self.staged_index, self._results, self._digest = batch.last_index, deque(batch.results), batch.digest
                 self._measure(now() - began, batch.last_index + 1 - entries[0].index)

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
-from ....base.errors import NotFound, ProposalRejected, SnapshotFailed
+from ....base.errors import NotFound, ProposalRejected, SnapshotFailed, StorageError
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.plain_log import PlainLog
 from ....raft.node.snapshot_format import decode_snapshot, skip
@@ -48,6 +48,7 @@ class DiskState(ProposalApplier[C, R]):
 
     _machine: DiskStateMachine[C, R]
     _home: Home
+    _passed_on = (StorageError, OSError, ProposalRejected)
 
     def __init__(
         self, machine: DiskStateMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from fencepost import ConfigurationError, Retention
 from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.node.apply.machines import PreparingMachine
+from fencepost.raft.node.apply.machines import CannotApply, PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.runtime.embedding.applying import RESULT_BYTES_MAX
 from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
@@ -184,9 +184,9 @@ def test_was_applied_works_after_restore() -> None:
 
 def test_machine_or_codec_error_names_the_entry() -> None:
     machine = embedded()
-    with pytest.raises(RuntimeError, match="cannot take it") as raised:
+    with pytest.raises(CannotApply, match="cannot take it") as raised:
         machine.apply(entry(7, proposal("poison", 1, "x")))
-    assert raised.value.__notes__[0] == "while entry 7 of term 3 was applied; the node stops before it"
+    assert raised.value.__cause__.__notes__[0] == "while entry 7 of term 3 was applied; the node stops before it"
     with pytest.raises(Exception, match="Expected"):
         machine.apply(entry(8, encode_envelope(Envelope("", None, b"\x01"))))
     assert len(machine.ids) == 0

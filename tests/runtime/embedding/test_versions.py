@@ -7,29 +7,14 @@ from contextlib import aclosing
 
 import pytest
 
-from fencepost import ApplyContext, Node
+from fencepost import Node
 from fencepost.base.errors import CommandInvalid, ConfigurationError, MachineTooOld, StateMachineMissing
 from fencepost.runtime.embedding.envelope import encode_version
 from fencepost.runtime.embedding.program import MACHINE_VERSION_MAX
 
-from .upgrades import Fleet, Journal, simulated, until
-
-
-class V1(Journal):
-    def apply(self, context: ApplyContext, command: str) -> int:
-        self.lines.append([command, context.version, context.index])
-        return context.version
-
-
-class V2(V1):
-    machine_version = 2
-
-    def migrate(self, context: ApplyContext) -> None:
-        self.apply(context, "migrate")
-
-
-class V3(V2):
-    machine_version = 3
+from ...waiting import eventually_async
+from .disk.support import simulated
+from .upgrades import V1, V2, V3, Fleet
 
 
 def no_machine() -> None:
@@ -63,10 +48,10 @@ async def test_a_learner_and_a_disconnected_member_hold_the_version_back():
         await node.propose("a")
         await node.add_member("n4", await fleet.start_new("n4"), learner=True)
         await fleet.deploy(V2, "n3")
-        await until(lambda: node.status.version_held_back_by == {"n4": "has version 1"})
+        await eventually_async(lambda: node.status.version_held_back_by == {"n4": "has version 1"})
         await fleet.stop("n2")
         await fleet.deploy(V2, "n4")
-        await until(lambda: node.status.version_held_back_by == {"n2": "is not connected"})
+        await eventually_async(lambda: node.status.version_held_back_by == {"n2": "is not connected"})
         assert (await node.propose("b")).result == 1
         await node.remove_member("n2")
         await fleet.reaches(2)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import json
 from collections.abc import Callable
 from typing import Any
 
-from fencepost.testing import Cluster, simulate
+from fencepost import ApplyContext
+from fencepost.testing import Cluster
+
+from ...waiting import eventually_async
 
 
 class Journal:
@@ -20,6 +22,23 @@ class Journal:
 
     def restore(self, chunks):
         self.lines = json.loads(b"".join(chunks))
+
+
+class V1(Journal):
+    def apply(self, context: ApplyContext, command: str) -> int:
+        self.lines.append([command, context.version, context.index])
+        return context.version
+
+
+class V2(V1):
+    machine_version = 2
+
+    def migrate(self, context: ApplyContext) -> None:
+        self.apply(context, "migrate")
+
+
+class V3(V2):
+    machine_version = 3
 
 
 class Fleet(Cluster):
@@ -38,7 +57,7 @@ class Fleet(Cluster):
         return await self.nodes[name].read(lambda: list(self.machines[name].lines))
 
     async def reaches(self, version: int) -> None:
-        await until(lambda: all(node.status.machine_version == version for node in self.nodes.values()))
+        await eventually_async(lambda: all(node.status.machine_version == version for node in self.nodes.values()))
 
     async def failures(self) -> list[Any]:
         """Wait until all nodes have failed, and close them."""
@@ -46,19 +65,3 @@ class Fleet(Cluster):
             errors = await asyncio.gather(*(node.stopped() for node in self.nodes.values()), return_exceptions=True)
         await self.stop(*self.names)
         return errors
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - no event tells of a change of status
-            await asyncio.sleep(0.02)
-
-
-def simulated(test):
-    """Run an async test on virtual time."""
-
-    @functools.wraps(test)
-    def run(*arguments, **named):
-        simulate(test(*arguments, **named), seed=1)
-
-    return run
