@@ -15,12 +15,11 @@ from uuid import UUID
 from ...api.cluster import TransferLeader
 from ...api.members import Member, Membership
 from ...api.status import MachineVersion
-from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
+from ...base.errors import ConfigurationError, OutcomeUnknown, TransportError
 from ...base.times import Duration, seconds
 from ...base.units import SECOND
 from ...outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ...outbox.status import STALL_AFTER_NS
-from ...raft.reports import Consistency
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign
@@ -51,9 +50,6 @@ T = TypeVar("T")
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
 DEFAULT_RETENTION = Retention()
-_CONSISTENCIES = tuple(Consistency)
-READ_PAUSE_S = 0.05
-"""Delay before retrying an unconfirmed read, unless the leader changes first."""
 
 
 class Node(Generic[C, R]):
@@ -299,41 +295,7 @@ class Node(Generic[C, R]):
 
         Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
         """
-        return (await self._read(query, consistency, optional_seconds(timeout_s, timeout), with_index=False))[0]
-
-    async def _read(
-        self, query: Callable[..., T], consistency: str, given_s: float | None, *, with_index: bool
-    ) -> tuple[T, int]:
-        running = self._running
-        reads, applier, disk = running.server.service.reads, running.server.applier, running.server.disk_machine
-        if consistency not in _CONSISTENCIES:
-            raise ConfigurationError(
-                f"unknown consistency {consistency!r}", next_step="one of: " + ", ".join(Consistency)
-            )
-        within_s = TIMEOUT_S if given_s is None else given_s
-        why = "no answer"
-        readable = partial(running.readable_index, stale=consistency == "stale")
-        try:
-            async with asyncio.timeout(within_s) as limit:
-                while True:
-                    try:
-                        if disk is None:
-                            index, result = await reads.ask(lambda: (readable(), query()), Consistency(consistency))
-                            return result, index
-                        await reads.ask(readable, Consistency(consistency))
-                        why = "its query has not finished"
-                        return await disk.reads.ask(query, with_index=with_index)
-                    except NotLeader as error:
-                        why = error.message
-                    running.check()
-                    await running.watch.leadership_changed(within_s=READ_PAUSE_S)
-        except TimeoutError as error:
-            if not limit.expired():
-                raise  # Raised by the query itself.
-            raise NoLeader(
-                f"no quorum confirmed a read within {within_s:g} s: {applier.stalled or why}",
-                next_step="read on another node" if applier.stalled else 'retry, or use consistency="stale"',
-            ) from error
+        return (await self._running.reads.ask(query, consistency, optional_seconds(timeout_s, timeout)))[0]
 
     @on_owner_loop
     async def read_with_index(
@@ -347,7 +309,7 @@ class Node(Generic[C, R]):
 
         ``entries(index + 1)`` continues exactly from there. ``query`` must return a copy, since the state moves on.
         """
-        return await self._read(query, consistency, optional_seconds(timeout_s), with_index=True)
+        return await self._running.reads.ask(query, consistency, optional_seconds(timeout_s), with_index=True)
 
     @on_owner_loop
     async def snapshot(self) -> int:

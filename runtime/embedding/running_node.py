@@ -17,6 +17,7 @@ from ..connection import LocalConnection
 from ..node import Server
 from ..process.starting import Patience
 from .applying import ProposalApplier
+from .reading import Reads
 from .submitting import Submissions
 from .watch import Watch
 
@@ -55,6 +56,7 @@ class RunningNode:
         self.server.transport.on_removed = self.watch.note_removal
         self.connection = LocalConnection(self.server.service, event_loop)
         self.submissions = Submissions(self.server, self.connection, event_loop, timeout_s=timeout_s)
+        self.reads = Reads(self, timeout_s)
         self._guard: asyncio.Task[None] | None = None
         self.server.closers.append(self._end_submissions)
 

@@ -34,6 +34,7 @@ from ...transport.client.uncertainty import after_unknown
 from ..connection import LocalConnection
 from ..node import Server
 from .codec import Codec
+from .deadlines import Deadlines
 from .envelope import Status, decode_result
 from .loops import OwnerLoop, on_owner_loop
 from .values import Applied
@@ -61,6 +62,7 @@ class Submissions:
         self._loop = loop
         self._owner_loop = OwnerLoop()
         self._timeout_s = timeout_s
+        self._deadlines = Deadlines(loop)
         self._tasks: set[asyncio.Task[Answer]] = set()
         self._ended: FencepostError | None = None
         self._client = server.client()
@@ -110,7 +112,7 @@ class Submissions:
             repeats=False,  # The client already retries until the deadline.
             ordered=bool(command.lane) and wait is Wait.COMMITTED,
         )
-        return await self._retry(tries, lambda answer: answer, timeout_s)
+        return await self._retry(tries, lambda answer: answer, self._deadline(timeout_s))
 
     async def propose(
         self,
@@ -126,13 +128,26 @@ class Submissions:
         """
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a command of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
+        deadline, first = self._deadline(timeout_s), None
+        if self._raft.role is Role.LEADER and self._ended is None:  # The usual case needs nothing of the retries.
+            first = self._connection.propose(data)
+            key = self._deadlines.add(first, deadline)
+            try:
+                answer = await first
+            except (TimeoutError, FencepostError):
+                pass  # ``_retry`` takes the error from the future.
+            else:
+                if answer.status == AnswerStatus.DONE:
+                    return applied_of(answer, results)
+            finally:
+                self._deadlines.remove(key)
         tries = _Tries(
             here=lambda: self._connection.propose(data),
             elsewhere=lambda left_s: self._forward(data, wrapped, left_s),
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
-        return await self._retry(tries, lambda answer: applied_of(answer, results), timeout_s)
+        return await self._retry(tries, lambda answer: applied_of(answer, results), deadline, first)
 
     async def _forward(self, data: bytes, wrapped: Callable[[], bytes] | None, timeout_s: float) -> Answer:
         deadline = self._loop.time() + timeout_s
@@ -150,19 +165,24 @@ class Submissions:
 
     # -- one deadline over all tries ----------------------------------------------------------------
 
-    async def _retry(self, tries: _Tries, read: Callable[[Answer], R], timeout_s: float | None) -> R:
+    def _deadline(self, timeout_s: float | None) -> float:
+        return self._loop.time() + (self._timeout_s if timeout_s is None else timeout_s)
+
+    async def _retry(
+        self, tries: _Tries, read: Callable[[Answer], R], deadline: float, first: asyncio.Future[Answer] | None = None
+    ) -> R:
         """Send a request until it is answered or times out.
 
-        ``read`` extracts an answer's result or raises its error.
+        ``read`` extracts an answer's result or raises its error. ``first`` is a try that was already made here.
         """
-        deadline = self._loop.time() + (self._timeout_s if timeout_s is None else timeout_s)
         unknown: OutcomeUnknown | None = None
         while True:
-            if self._ended is not None:
+            if self._ended is not None and first is None:
                 raise unknown or self._ended
             try:
-                if self._raft.role is Role.LEADER and not tries.ordered:
-                    answer = await self._here(tries, deadline)
+                if first is not None or (self._raft.role is Role.LEADER and not tries.ordered):
+                    sent, first = first or tries.here(), None
+                    answer = await self._here(tries, sent, deadline)
                     if answer.status == AnswerStatus.DONE:
                         return read(answer)
                     if answer.status == AnswerStatus.UNKNOWN:
@@ -178,13 +198,15 @@ class Submissions:
                 raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it
             await asyncio.sleep(PAUSE_S)
 
-    async def _here(self, tries: _Tries, deadline: float) -> Answer:
-        """Send the request to the local node. Raises the node's refusal, or :class:`OutcomeUnknown`."""
+    async def _here(self, tries: _Tries, sent: asyncio.Future[Answer], deadline: float) -> Answer:
+        """Wait for the local node's answer. Raises the node's refusal, or :class:`OutcomeUnknown`."""
+        key = self._deadlines.add(sent, deadline)
         try:
-            async with asyncio.timeout_at(deadline):
-                answer = await tries.here()
+            answer = await sent
         except TimeoutError as error:
             raise tries.unknown("timed out on this node, which is the leader") from error
+        finally:
+            self._deadlines.remove(key)
         if answer.status == AnswerStatus.REFUSED:
             kind = all_errors().get(answer.code, FencepostError)
             raise kind(answer.detail or answer.code, outcome=Outcome.REFUSED)

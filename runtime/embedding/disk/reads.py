@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Protocol
 
 from ....base.errors import NotLeader
 from ....raft.node.loop import RaftLoop
@@ -16,14 +16,14 @@ THREADS_MAX = 4
 GROUP_NS = 20_000_000
 """After this time a thread hands back the queries that it has not begun, so that idle threads can share them."""
 
-_Answer = tuple[Any, int, BaseException | None]
+Answer = tuple[Any, int, BaseException | None]
 """A query's result, the index of the state that it saw, and its exception."""
 
 
-class _Query(NamedTuple):
-    function: Callable[[Any], Any]
+class Query(Protocol):
+    function: Callable[..., Any]
     with_index: bool
-    answer: asyncio.Future[_Answer]
+    answer: asyncio.Future[Answer]
 
 
 class DiskReads:
@@ -33,21 +33,19 @@ class DiskReads:
         self._make_runner = make_runner
         self._runners: list[BlockingRunner] = []
         self._idle: list[BlockingRunner] = []
-        self._waiting: list[_Query] = []
-        self._running: dict[int, list[_Query]] = {}
+        self._waiting: list[Query] = []
+        self._running: dict[int, list[Query]] = {}
         self.unavailable = "the state machine is being opened"
         """Why the machine's files are behind the applied index; empty if they are not."""
 
-    async def ask(self, query: Callable[[Any], Any], *, with_index: bool = False) -> tuple[Any, int]:
-        """Run the query on a state that is at least as new as the applied one. Raises NotLeader if there is none."""
-        answer: asyncio.Future[_Answer] = self._loop.event_loop.create_future()
-        self._waiting.append(_Query(query, with_index, answer))
+    def ask(self, query: Query) -> None:
+        """Answer from a state that is at least as new as the applied one, or with NotLeader if there is none."""
+        if self.unavailable:
+            _fail([query], NotLeader(self.unavailable))
+            return
+        self._waiting.append(query)
         if len(self._waiting) == 1:
             self._loop.soon(self._dispatch)
-        result, index, error = await answer
-        if error is not None:
-            raise error
-        return result, index
 
     def _dispatch(self, threads: int = 1) -> None:
         if self.unavailable:
@@ -66,22 +64,22 @@ class DiskReads:
             self._waiting = []
         return None
 
-    def _read(self, queries: list[_Query], applied_index: int) -> list[_Answer]:
-        answers: list[_Answer] = []
+    def _read(self, queries: list[Query], applied_index: int) -> list[Answer]:
+        answers: list[Answer] = []
         now = self._loop.now
         with self._state.view(with_index=any(query.with_index for query in queries)) as (view, stored_index):
             # The entries between the position and the applied index did not reach the machine.
             index, deadline = max(stored_index, applied_index), now() + GROUP_NS
-            for function, _, answer in queries:
+            for query in queries:
                 try:
-                    answers.append((None if answer.done() else function(view), index, None))
+                    answers.append((None if query.answer.done() else query.function(view), index, None))
                 except BaseException as error:  # This fails only the read.
                     answers.append((None, 0, error))
                 if now() > deadline:
                     break
         return answers
 
-    def _answered(self, runner: BlockingRunner, answers: list[_Answer], error: BaseException | None) -> None:
+    def _answered(self, runner: BlockingRunner, answers: list[Answer], error: BaseException | None) -> None:
         queries, left = self._running.pop(id(runner)), []
         self._idle.append(runner)
         if error is not None:
@@ -102,7 +100,7 @@ class DiskReads:
             runner.stop()
 
 
-def _fail(queries: list[_Query], error: BaseException) -> None:
+def _fail(queries: list[Query], error: BaseException) -> None:
     for query in queries:
         if not query.answer.done():
             query.answer.set_result((None, 0, error))
