@@ -84,6 +84,8 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.compare $(ARGS)
 	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
 	$(PY) -m benchmarks.embedded
+	$(PY) -m benchmarks.store
+	$(PY) -m benchmarks.store_size
 	$(PY) -m benchmarks.snapshots
 	$(PY) -m benchmarks.failover
 	$(PY) -m benchmarks.http

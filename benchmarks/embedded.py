@@ -37,11 +37,11 @@ Rates = dict[tuple[str, str], float]
 ROLES = ("leader", "follower")
 
 
-async def ask(process: asyncio.subprocess.Process, *words: object) -> Any:
+async def ask(process: asyncio.subprocess.Process, *words: object, timeout_s: float = 120) -> Any:
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.write(json.dumps(words).encode() + b"\n")
-    return json.loads(await asyncio.wait_for(process.stdout.readline(), 120))
+    return json.loads(await asyncio.wait_for(process.stdout.readline(), timeout_s))
 
 
 async def measure_library(system: str, operations: list[str], callers: int, seconds: float) -> Rates:

@@ -7,8 +7,11 @@ answered with the number of operations and the seconds that they took.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import logging
+import os
+import sqlite3
 import sys
 import threading
 import time
@@ -16,10 +19,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from fencepost import Node, NodeSettings
+from fencepost import ApplyContext, Node, NodeSettings, SqliteMachine
 from fencepost.runtime.config.cluster_files import client_address
 
 VALUE = b"v" * 200
+KEY = "k" * 16
+SPREAD_KEYS = 100_000
+PUT = "INSERT INTO store VALUES (?, ?, 1) ON CONFLICT (key) DO UPDATE SET value = excluded.value, puts = puts + 1"
 
 
 class Register:
@@ -38,29 +44,54 @@ class Register:
         self.count = int(count)
 
 
-async def serve_fencepost(name: str, own: str, others: dict[str, str], folder: Path) -> None:
+def put(db: sqlite3.Connection, context: ApplyContext, command: tuple[str, bytes]) -> None:
+    db.execute(PUT, command)
+
+
+def get(db: sqlite3.Connection) -> bytes:
+    return db.execute("SELECT value FROM store WHERE key = ?", (KEY,)).fetchone()[0]
+
+
+def count_puts(db: sqlite3.Connection) -> int:
+    return int(db.execute("SELECT total(puts) FROM store").fetchone()[0])
+
+
+def store(path: Path) -> SqliteMachine[tuple[str, bytes], None]:
+    return SqliteMachine(path, schema="CREATE TABLE store (key TEXT PRIMARY KEY, value BLOB, puts INTEGER)", apply=put)
+
+
+def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> NodeSettings:
+    return NodeSettings(
+        cluster_id="bench", node_id=name, data_dir=folder / name, peer=own, client=client_address(own), peers=others
+    )
+
+
+async def serve_fencepost(system: str, settings: NodeSettings) -> None:
     async def caller(operation: str, end: float) -> int:
         count = 0
         while not count or time.perf_counter() < end:
             if operation == "write":
-                await node.propose(VALUE)
-            elif await node.read(lambda: register.value) != VALUE:
+                await node.propose(next(commands))
+            elif await node.read(query) != VALUE:
                 raise RuntimeError("a read missed the acknowledged writes")
             count += 1
         return count
 
-    register = Register()
-    settings = NodeSettings(
-        cluster_id="bench", node_id=name, data_dir=folder / name, peer=own, client=client_address(own), peers=others
-    )
-    async with Node(settings, register) as node:
+    if system == "fencepost":
+        machine = Register()
+        commands, query, written = itertools.repeat(VALUE), lambda: machine.value, lambda: machine.count
+    else:
+        machine = store(Path(f"{settings.data_dir}.db"))
+        keys = [KEY] if system == "sqlite" else [os.urandom(8).hex() for _ in range(SPREAD_KEYS)]
+        commands, query, written = ((key, VALUE) for key in itertools.cycle(keys)), get, count_puts
+    async with Node(settings, machine) as node:
         while line := await asyncio.to_thread(sys.stdin.readline):
             answer: object
             match json.loads(line):
                 case ["role"]:
                     answer = node.status.role if node.status.leader else "none"
                 case ["count"]:
-                    answer = register.count
+                    answer = await node.read(written, consistency="stale")
                 case [operation, callers, seconds]:
                     began = time.perf_counter()
                     counts = await asyncio.gather(*(caller(operation, began + seconds) for _ in range(callers)))
@@ -127,8 +158,8 @@ def main() -> None:
     system, name, peers, folder = sys.argv[1:]
     others = json.loads(peers)
     own = others.pop(name)
-    if system == "fencepost":
-        asyncio.run(serve_fencepost(name, own, others, Path(folder)))
+    if system in ("fencepost", "sqlite", "sqlite-spread"):
+        asyncio.run(serve_fencepost(system, settings_of(name, own, others, Path(folder))))
     else:
         serve_pysyncobj(name, own, others, Path(folder), batched=system.endswith("batched"))
 

@@ -1,0 +1,65 @@
+"""Puts and linearizable reads of a key-value store on ``SqliteMachine``, beside etcd.
+
+    python -m benchmarks.store [--rounds 3] [--seconds 2] [--callers 64] [--json FILE]
+
+The method is that of benchmarks.embedded: three processes each, values of 200 bytes, every write synced to the log, and
+a count of the acknowledged puts on every node afterwards. The store is called from inside a node's process, on
+asyncio's own loop, and etcd by h2load over gRPC. Neither deduplicates puts.
+
+h2load repeats one request, so both systems write and read one key. etcd keeps each revision, whereas the store
+overwrites its row. The rows "spread" therefore also give the store's puts to 100,000 random keys, beside the same
+figure of etcd. Ratios are taken within each round.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from benchmarks import etcd
+from benchmarks.embedded import measure_etcd, measure_library
+from benchmarks.rounds import alternate, machine, spread
+
+
+async def run(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
+    contenders = {
+        "one key": partial(measure_library, "sqlite", ["write", "read"], callers, seconds),
+        "etcd": partial(measure_etcd, callers, seconds),
+        "spread": partial(measure_library, "sqlite-spread", ["write"], callers, seconds),
+    }
+    samples = await alternate(contenders, rounds)
+    peer, rows = samples.pop("etcd"), []
+    print(f"{machine()}\nthree nodes each, {callers} callers, operations a second")
+    for keys, runs in samples.items():
+        for operation, role in runs[0]:
+            ours, theirs = ([rates[operation, role] for rates in system] for system in (runs, peer))
+            ratios = spread([own / other for own, other in zip(ours, theirs, strict=True)], ".2f")
+            what = f"{keys:<8} {operation:<5} on the {role:<8}"
+            print(f"{what} {median(ours):>9,.0f}   {ratios} x etcd ({median(theirs):,.0f})")
+            rows.append({"keys": keys, "operation": operation, "role": role, "store": ours, "etcd": theirs})
+    return rows
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
+    parser.add_argument("--callers", type=int, default=64, help="each has one operation outstanding")
+    parser.add_argument("--json", type=Path, help="write the figures to this file as well")
+    arguments = parser.parse_args()
+    if etcd.missing():
+        print("Nothing is measured without etcd. To have it:  " + "  &&  ".join(etcd.missing()))
+        return
+    rows = asyncio.run(run(arguments.callers, arguments.seconds, arguments.rounds))
+    if arguments.json:
+        report = {"machine": machine(), "callers": arguments.callers, "rows": rows}
+        arguments.json.write_text(json.dumps(report, indent=2) + "\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,134 @@
+"""What the size of a ``SqliteMachine`` costs: restarts, memory, turns of the loop, and a new member.
+
+    python -m benchmarks.store_size [--megabytes 10,2000] [--restarts 5] [--json FILE]
+
+For each size, 64 callers fill three processes with default settings through the log, in rows of 4,000 bytes. A follower
+is then killed and started again, and timed from the start of its process to its first linearizable read. The files stay
+in the page cache. Then a fourth node is added as a voter while 64 callers write, and every node must have every put.
+
+Memory is the highest peak of any process, and a turn is the most processor time that any loop took between two polls.
+Both cover all of these steps. The run needs Linux, and free space of seven times the largest size.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import sys
+import tempfile
+import time
+from asyncio.subprocess import PIPE, Process
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from benchmarks.embedded import ask
+from benchmarks.rounds import machine, spread
+from benchmarks.snapshots import peak_bytes
+from fencepost.jepsen.cluster.local import free_peer_addresses, until
+
+FOUNDERS = ("n1", "n2", "n3")
+STEP_TIMEOUT_S = 1800
+
+
+class Nodes:
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.addresses = folder, free_peer_addresses([*FOUNDERS, "n4"])
+        self.running: dict[str, Process] = {}
+        self.peaks_mb: list[float] = []
+        self.turns_ms: list[float] = []
+
+    async def start(self, name: str) -> None:
+        peers = json.dumps({each: self.addresses[each] for each in (*FOUNDERS, name)})
+        command = (sys.executable, "-m", "benchmarks.store_size_node", name, peers, str(self.folder))
+        self.running[name] = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE)
+
+    async def ask(self, name: str, *words: object) -> Any:
+        return await ask(self.running[name], *words, timeout_s=STEP_TIMEOUT_S)
+
+    async def leader(self) -> tuple[str, int]:
+        async def known() -> tuple[str, int] | None:
+            status = await self.ask("n1", "status")
+            return (status["leader"], status["term"]) if status["leader"] else None
+
+        return await until(known, within_s=60, what="a leader")
+
+    async def note_peaks(self, name: str) -> None:
+        self.turns_ms.append((await self.ask(name, "status"))["turn_s"] * 1e3)
+        self.peaks_mb.append(peak_bytes(str(self.running[name].pid)) / 1e6)
+
+    async def kill(self, name: str) -> None:
+        process = self.running.pop(name)
+        if process.returncode is None:
+            process.kill()
+        await process.wait()
+
+    async def restart_s(self, name: str) -> float:
+        await self.ask(name, "read")
+        await self.note_peaks(name)
+        await self.kill(name)
+        began = time.perf_counter()
+        await self.start(name)
+        if not await self.ask(name, "read"):
+            raise RuntimeError("the first read missed an acknowledged put")
+        return time.perf_counter() - began
+
+
+async def measure(nodes: Nodes, megabytes: int, restarts: int) -> dict[str, Any]:
+    for name in FOUNDERS:
+        await nodes.start(name)
+    leader, first_term = await nodes.leader()
+    puts = await nodes.ask(leader, "fill", megabytes * 10**6)
+    leader, _ = await nodes.leader()
+    follower = next(name for name in FOUNDERS if name != leader)
+    restarts_s = [await nodes.restart_s(follower) for _ in range(restarts)]
+    await nodes.start("n4")
+    await nodes.ask("n4", "status")
+    joined = await nodes.ask(leader, "add", "n4", nodes.addresses["n4"])
+    for name in nodes.running:
+        if (found := await nodes.ask(name, "count")) != puts + joined["puts"]:
+            raise RuntimeError(f"{name} has {found} of {puts + joined['puts']} acknowledged puts")
+        await nodes.note_peaks(name)
+    figures = {"megabytes": megabytes, "restarts_s": restarts_s, "peaks_mb": nodes.peaks_mb, "turns_ms": nodes.turns_ms}
+    return figures | joined | {"elections": (await nodes.leader())[1] - first_term}
+
+
+async def run(sizes: list[int], restarts: int) -> list[dict[str, Any]]:
+    print(machine())
+    rows = []
+    for megabytes in sizes:
+        with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
+            nodes = Nodes(Path(folder))
+            try:
+                rows.append(row := await measure(nodes, megabytes, restarts))
+            finally:
+                for name in list(nodes.running):
+                    await nodes.kill(name)
+        ratio = median(row["restarts_s"]) / median(rows[0]["restarts_s"])
+        print(
+            f"{megabytes:,} MB\n"
+            f"  restart until the first read  {spread(row['restarts_s'], '.2f')} s, {ratio:.2f} x the first size\n"
+            f"  peak memory                   {max(row['peaks_mb']):.0f} MB\n"
+            f"  longest turn                  {max(row['turns_ms']):.0f} ms\n"
+            f"  a fourth node joins in        {row['join_s']:.1f} s, beside {row['puts'] / row['join_s']:,.0f} puts a "
+            f"second; the slowest took {row['slowest_put_s']:.2f} s\n"
+            f"  elections after the first     {row['elections']}",
+            flush=True,
+        )
+    return rows
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--megabytes", default="10,2000", help="sizes of the state, comma-separated")
+    parser.add_argument("--restarts", type=int, default=5)
+    parser.add_argument("--json", type=Path, help="write the figures to this file as well")
+    arguments = parser.parse_args()
+    rows = asyncio.run(run([int(size) for size in arguments.megabytes.split(",")], arguments.restarts))
+    if arguments.json:
+        arguments.json.write_text(json.dumps({"machine": machine(), "rows": rows}, indent=2) + "\n")
+
+
+if __name__ == "__main__":
+    main()
