@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import Any, Generic, Protocol, TypeVar, get_type_hints
 
 import msgspec
@@ -97,9 +98,10 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
     Raises :class:`ConfigurationError` if the annotations cannot be resolved, rather than decode commands as dicts.
     """
     # A machine that only passes commands on to a function of the application names that function.
-    apply = getattr(machine, "_annotated_apply", None) or type(machine).apply
+    given = getattr(machine, "_annotated_apply", None)
+    apply = given or type(machine).apply
     try:
-        hints = get_type_hints(apply)
+        hints = get_type_hints(_function_of(given) if given else apply)
     except Exception as error:
         raise ConfigurationError(
             f"the annotations of {type(machine).__qualname__}.apply cannot be read: {error}",
@@ -109,6 +111,13 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
     place = 2 if takes_context(machine) else 3
     command = hints.get(parameters[place], Any) if len(parameters) > place else Any
     return MsgpackCodec(_concrete(command)), MsgpackCodec(_concrete(hints.get("return", Any)))
+
+
+def _function_of(given: Any) -> Any:
+    """The function that has the annotations of a partial or of a callable object."""
+    if isinstance(given, partial):
+        return _function_of(given.func)
+    return given if inspect.isroutine(given) or hasattr(given, "__wrapped__") else type(given).__call__
 
 
 def _concrete(hint: Any) -> Any:

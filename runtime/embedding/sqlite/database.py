@@ -28,7 +28,7 @@ class Database:
         self._idle: list[Connection] = []
         self._view_ended = threading.Event()
         self._copies = 0
-        self._checkpoint_above = WAL_BYTES
+        self._wait_above = 0
         with ExitStack() as stack:
             # Closing any descriptor of a file drops all of the process's POSIX locks on it, and so SQLite's. This one
             # therefore outlives the connections.
@@ -82,17 +82,20 @@ class Database:
     def bound_wal(self) -> None:
         """Call this after a commit. SQLite's automatic checkpoints never restart a WAL whose readers overlap."""
         size = os.fstat(self._wal).st_size
-        if size <= WAL_BYTES:
-            self._checkpoint_above = WAL_BYTES
-        if size <= self._checkpoint_above or self._copies:
+        if size <= WAL_BYTES or self._copies:
             return
-        deadline = time.monotonic() + READER_WAIT_S * size / WAL_BYTES
+        # Once a view has outlasted the wait, writes wait again only when the WAL has doubled.
+        waits = size > self._wait_above
+        deadline = time.monotonic() + waits * READER_WAIT_S * size / WAL_BYTES
         self._view_ended.clear()
         while is_held := self._checkpoint("RESTART")[0]:
             if (left_s := deadline - time.monotonic()) <= 0 or not self._view_ended.wait(left_s):
                 break
             self._view_ended.clear()
-        self._checkpoint_above = 2 * size if is_held else WAL_BYTES
+        if not is_held:
+            self._wait_above = 0
+        elif waits:
+            self._wait_above = 2 * size
 
     def empty_wal(self) -> None:
         """Make the main file complete and durable by itself."""

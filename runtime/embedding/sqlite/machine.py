@@ -17,7 +17,7 @@ from . import files
 from .connection import Connection
 from .database import Database
 from .failures import storage_errors
-from .statements import checked_verb, fingerprint, split
+from .statements import check_syntax, checked_verb, fingerprint, split
 from .writer import Writer
 
 C = TypeVar("C")
@@ -216,8 +216,10 @@ def _check_function(name: str, function: Callable[..., object], *parameters: str
 
 
 def _check_script(name: str, script: str) -> None:
+    """A migration that fails stops every node, so find what can be found without the state."""
     try:
         for statement in split(script):
             checked_verb(statement)
+            check_syntax(statement)
     except sqlite3.Error as error:
         raise ConfigurationError(f"the {name} cannot be used: {error}", next_step="correct it") from None

@@ -6,6 +6,7 @@ import hashlib
 import re
 import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 
 OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a command back"
 
@@ -54,6 +55,17 @@ def checked_verb(statement: str) -> str:
         if f" {phrase} " in words:
             raise refused(phrase, why)
     return tokens[0] if tokens else ""
+
+
+def check_syntax(statement: str) -> None:
+    """Raises OperationalError. It misses an error that SQLite would reach only after looking a table up."""
+    with closing(sqlite3.connect(":memory:")) as empty:
+        empty.set_authorizer(lambda action, *_: sqlite3.SQLITE_IGNORE)  # Nothing is executed.
+        try:
+            empty.execute(statement)
+        except sqlite3.Error as error:
+            if str(error).endswith(("syntax error", "incomplete input")):
+                raise
 
 
 def split(script: str) -> Iterator[str]:
