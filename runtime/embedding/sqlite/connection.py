@@ -9,6 +9,7 @@ from __future__ import annotations
 import sqlite3
 import weakref
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -84,7 +85,9 @@ class Connection(sqlite3.Connection):
         self.failure: StorageError | None = None
         self.refusal: Exception | None = None
         """Why a callback has failed the running statement. SQLite does not pass its message on."""
-        self.own = sqlite3.Cursor(self).execute
+        self.numbers = count()
+        self._own_cursor = sqlite3.Cursor(self)
+        self.own = self._own_cursor.execute
         """Runs one of fencepost's statements. The caller must fetch all of its rows."""
         self._checked: set[str] = set()
         self._checked_characters = 0
@@ -99,6 +102,7 @@ class Connection(sqlite3.Connection):
                 cursor.close()
 
     def dispose(self) -> None:
+        self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
         super().close()
 
     def cursor(self) -> Cursor:  # type: ignore[override]  # Another class of cursor would not be guarded.
@@ -119,6 +123,7 @@ class Connection(sqlite3.Connection):
         if not self.is_lent:
             raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
         cursor.sql = sql
+        self._cursors.add(weakref.ref(cursor, self._cursors.discard))
         try:
             if sql in self._checked or (verb := self._check(sql)) in _ROW_VERBS:
                 method(cursor, sql, parameters)
@@ -126,8 +131,6 @@ class Connection(sqlite3.Connection):
                 self._run_other(verb, lambda: method(cursor, sql, parameters))
         except (sqlite3.Error, OverflowError, UnicodeError, MemoryError) as error:
             self.fail(error, sql)
-        if cursor.description:
-            self._cursors.add(weakref.ref(cursor, self._cursors.discard))
         return cursor
 
     def _check(self, sql: str) -> str:
@@ -163,7 +166,8 @@ class Connection(sqlite3.Connection):
 
     def compiles(self, sql: str) -> bool:
         try:
-            self.own(f"EXPLAIN {sql}").fetchall()
+            # The number avoids the cache, whose statement could be from an earlier schema.
+            sqlite3.Cursor(self).execute(f"EXPLAIN /* {next(self.numbers)} */ {sql}").close()
         except (sqlite3.Error, MemoryError) as error:
             if is_local(error):
                 raise self._local_failure(error) from error

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable
-from itertools import count
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -48,7 +48,6 @@ class Writer(Connection):
         self._functions = Functions(self)
         self._changes_schema = False
         self._children: dict[str, str] = {}
-        self._trigger_numbers = count()
         try:
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
             for setting in _SETTINGS:
@@ -108,14 +107,23 @@ class Writer(Connection):
         if verb == "EXPLAIN":
             raise refused("EXPLAIN in a command", "its result differs between nodes; use it in a query")
         if verb == "DROP":
-            self._children = {parent.lower(): child for parent, child in self.own(_PARENTS).fetchall()}
+            with self._unchecked():
+                self._children = {parent.lower(): child for parent, child in self.own(_PARENTS).fetchall()}
         self._changes_schema = True
         try:
             run()
-            self.is_lent = False
-            self._guard_rowids()
         finally:
-            self._changes_schema, self.is_lent = False, self.failure is None
+            self._changes_schema = False
+        with self._unchecked():
+            self._guard_rowids()
+
+    @contextmanager
+    def _unchecked(self) -> Iterator[None]:
+        self.is_lent = False
+        try:
+            yield
+        finally:
+            self.is_lent = self.failure is None
 
     def _guard_rowids(self) -> None:
         """After the largest rowid, SQLite picks new ones at random, or with AUTOINCREMENT reports a full disk."""
@@ -126,7 +134,7 @@ class Writer(Connection):
             # Even an ignored row advances a sequence.
             for event in ("AFTER INSERT", "AFTER UPDATE", *["BEFORE INSERT"] * has_sequence):
                 self.own(
-                    f"CREATE TEMP TRIGGER {OWN_PREFIX}_{next(self._trigger_numbers)} {event} ON {table} "
+                    f"CREATE TEMP TRIGGER {OWN_PREFIX}_{next(self.numbers)} {event} ON {table} "
                     f"WHEN new._rowid_ = {2**63 - 1} BEGIN SELECT RAISE(ABORT, 'a rowid must be below 2**63 - 1'); END"
                 )
 

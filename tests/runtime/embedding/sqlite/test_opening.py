@@ -29,8 +29,9 @@ def test_only_committed_batches_and_kept_bookmarks_remain(path):
     with opened(path) as machine:
         for index in (2, 3):
             machine.commit(index, b"%d" % index, 2)
-        machine.apply(CONTEXT, add(2))
+        kept = machine.apply(CONTEXT, lambda db: db.execute(add(2)))
         machine.close()
+        assert not path.with_name("db-wal").exists(), f"{kept} keeps the file open"
         assert (machine.open(), column(machine)) == ([b"2", b"3"], [1])
 
 
