@@ -21,9 +21,11 @@ Answer = tuple[Any, int, BaseException | None]
 
 
 class Query(Protocol):
-    function: Callable[..., Any]
     with_index: bool
     answer: asyncio.Future[Answer]
+
+    @property
+    def function(self) -> Callable[..., Any]: ...
 
 
 class DiskReads:
