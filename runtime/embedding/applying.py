@@ -211,7 +211,9 @@ class ProposalApplier(Generic[C, R]):
         try:
             yield
         except Exception as error:
-            error.add_note(f"in {type(self._machine).__name__}.{method}(); correct the program and start it again")
+            # The program is not at fault for a full or failed disk.
+            remedy = "" if isinstance(error, StorageError | OSError) else "; correct the program and start it again"
+            error.add_note(f"in {type(self._machine).__name__}.{method}(){remedy}")
             raise
 
 

@@ -64,6 +64,7 @@ async def test_a_rolling_upgrade_under_writes_migrates_every_node_at_one_index()
             while written[-1][1] == 1:
                 name = str(len(written))
                 written.append((name, (await node.propose(name, id=name)).result))
+        await fleet.reaches(2)
         with pytest.raises(MachineTooOld):
             await fleet.deploy(FIRST, "n3")
         await fleet.deploy(SECOND, "n3")
