@@ -55,7 +55,9 @@ KINDS: dict[str, tuple[str, str]] = {
     "Status": (
         "`status`",
         "`feature_level`, `supported_level`, "
-        "`leader` (null, or node, term, confirmed, agree, voters), `nodes`, `machine` (null, or version, supported, newest, held_back_by, needs_cluster_upgrade), `members` (voters, outgoing, learners, "
+        "`leader` (null, or node, term, confirmed, agree, voters), `nodes`, "
+        "`machine` (null, or version, supported, newest, held_back_by, needs_cluster_upgrade), "
+        "`members` (voters, outgoing, learners, "
         "joint), `last_election`, `outbox` (null, or operations, forgotten, retention_ns, retention_count, "
         "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`",
     ),
