@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -58,6 +58,9 @@ class Writer(Connection):
             raise
 
     def dispose(self) -> None:
+        # While any cursor is alive, SQLite only marks the connection as closed, and an open batch keeps its lock.
+        with suppress(sqlite3.Error):
+            sqlite3.Connection.rollback(self)
         self._functions.close()
         super().dispose()
 
