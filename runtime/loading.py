@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from ..base.logs import get_logger
@@ -30,8 +31,11 @@ class Loaded(NamedTuple):
     """The state in the newest snapshot, if there is one. ``applier`` has yet to adopt it."""
 
 
-def load(ports: Ports, settings: Settings) -> Loaded:
-    """Raises the storage errors of recovery, and what the application's ``prepare`` raises."""
+def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loaded:
+    """Raises the storage errors of recovery, and what the application's ``prepare`` raises.
+
+    Closing ``undo`` closes the log again.
+    """
     directory, options = ports.directory, settings.options
     if versioned := as_versioned(ports.machine):
         versioned.program.require(directory.identity.machine_version, f"the log in {directory.path}")
@@ -45,6 +49,8 @@ def load(ports: Ports, settings: Settings) -> Loaded:
             now_ns=ports.clock.monotonic_ns,
             window=Window(options.window_entries, options.window_bytes),
         )
+    if undo is not None:
+        undo.callback(log_store.close)
     check_log_follows(directory.snapshots_path, snapshot, recovered)
     _LOG.info(
         "log_recovered",

@@ -7,7 +7,7 @@ import os
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import Any
 
 from ..base.logs import get_logger
@@ -109,12 +109,13 @@ class Server(ConfiguredNode):
 
     async def load(self) -> None:
         """Read the log and the snapshot on a thread, and assemble the node. A failure closes the directory."""
-        runner = self._ports.runner("loading")
+        runner, undo = self._ports.runner("loading"), ExitStack()
+        undo.callback(self.directory.close)
         try:
-            loaded = await run_on(runner, lambda: load(self._ports, self.settings))
+            loaded = await run_on(runner, lambda: load(self._ports, self.settings, undo))
         except BaseException:
             # After a cancellation the thread may still be repairing the log, so the directory stays locked until then.
-            await run_on(runner, self.directory.close)
+            await run_on(runner, undo.close)
             raise
         else:
             self._assemble(loaded)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import atexit
 import inspect
 import weakref
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from ...base.errors import ConfigurationError
 from ...base.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
-from .protocols import DiskStateMachine
+from ...raft.node.runner import BlockingRunner, run_on
+from .captures import Capture, Fingerprint, SavedState
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -19,15 +22,16 @@ _LOG = get_logger("fencepost.embedding")
 class MachineUse:
     """Tracks the use of one state machine object across nodes."""
 
-    initial: list[bytes] | None
-    """The machine's snapshot from before any node used it; None if the machine could not make a snapshot."""
+    initial: Fingerprint | None = None
+    """The machine's state from before any node used it; None if the machine could not make a snapshot."""
+    saved: SavedState | None = None
     running: bool = False
     changed: bool = False
     keep_alive: object = None
 
     def release(self, *, changed: bool) -> None:
         self.running = False
-        self.changed = changed
+        self.changed |= changed
 
 
 _USES: dict[int, MachineUse] = {}
@@ -57,43 +61,66 @@ def check_methods(machine: object) -> None:
 
 
 def acquire(machine: object) -> MachineUse:
-    """Reserve ``machine`` for one node. Raises :class:`ConfigurationError` if it is in use or cannot be reset.
-
-    A machine that an earlier node changed is reset first, because otherwise the log would be applied to it twice.
-    """
-    use, on_disk = _USES.get(id(machine)), isinstance(machine, DiskStateMachine)
+    """Reserve ``machine`` for one node. Raises :class:`ConfigurationError` if it is in use."""
+    use = _USES.get(id(machine))
     if use is None:
-        use = _USES[id(machine)] = MachineUse(None if on_disk else _snapshot(machine))
+        use = _USES[id(machine)] = MachineUse()
         try:
-            weakref.finalize(machine, _USES.pop, id(machine))
+            weakref.finalize(machine, _forget, id(machine))
         # The machine does not support weak references. Keep it alive, so that no other object gets its id.
         except TypeError:
             use.keep_alive = machine
-    if use.running or (use.changed and not on_disk and not _reset(machine, use.initial)):
-        why = "belongs to a running node" if use.running else "holds an earlier node's state and cannot be reset"
-        raise ConfigurationError(f"this {type(machine).__name__} {why}", next_step="give each Node a new state machine")
+            atexit.register(_forget, id(machine))
+    if use.running:
+        raise _refusal(machine, "belongs to a running node")
     use.running = True
     return use
 
 
-def _snapshot(machine: Any) -> list[bytes] | None:
+def _forget(key: int) -> None:
+    if (saved := _USES.pop(key).saved) is not None:
+        saved.close()
+
+
+def _refusal(machine: object, why: str) -> ConfigurationError:
+    return ConfigurationError(f"this {type(machine).__name__} {why}", next_step="give each Node a new state machine")
+
+
+async def make_initial(machine: Any, use: MachineUse, data_dir: Path, runner: BlockingRunner) -> None:
+    """Save the state of a new machine in memory, or reset one that an earlier node changed. Then stop ``runner``.
+
+    Otherwise the log would be applied to it twice. Raises :class:`ConfigurationError` if it cannot be reset.
+    """
     try:
-        return None if inspect.iscoroutinefunction(machine.snapshot) else [bytes(each) for each in machine.snapshot()]
-    except Exception:  # ``snapshot`` is missing or unfinished; the machine still works until a snapshot is due.
-        return None
+        if use.changed:
+            if not await _reset(machine, use, runner):
+                raise _refusal(machine, "holds an earlier node's state and cannot be reset")
+            use.changed = False
+        elif use.initial is None:
+            saved = use.saved = SavedState(data_dir)
+            try:
+                use.initial = await saved.take(machine, runner)
+            finally:
+                if use.initial is None:
+                    saved.close()
+    finally:
+        runner.stop()
 
 
-def _reset(machine: Any, initial: list[bytes] | None) -> bool:
+async def _reset(machine: Any, use: MachineUse, runner: BlockingRunner) -> bool:
+    if use.saved is None or use.initial is None:
+        return False
     # If a used machine returns an empty snapshot, its ``snapshot`` method is probably a stub. Comparing snapshots below
     # would then wrongly confirm the reset.
-    if initial is None or not any(_snapshot(machine) or ()):
+    if (used := await Capture().take(machine, runner)) is None or not used.size:
         return False
+    chunks = use.saved.chunks()
     try:
         if isinstance(machine, PreparingMachine):
-            machine.adopt(machine.prepare(iter(initial)))
+            machine.adopt(await run_on(runner, lambda: machine.prepare(chunks)))
         else:
-            machine.restore(list(initial))
-    except Exception as error:
+            machine.restore(await run_on(runner, lambda: list(chunks)))
+    except Exception as error:  # The application's methods may raise anything.
         _LOG.warning("state_machine_reset_failed", exc_info=error)
         return False
-    return _snapshot(machine) == initial
+    return await Capture().take(machine, runner) == use.initial

@@ -108,7 +108,9 @@ def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:
             next_step="define the types at module level, or pass commands= and results=",
         ) from error
     parameters = list(inspect.signature(apply).parameters)
-    place = 2 if takes_context(machine) else 3
+    place = 3
+    if takes_context(machine):  # A static or class method shows no ``self``.
+        place = 1 if isinstance(inspect.getattr_static(machine, "apply", None), staticmethod | classmethod) else 2
     command = hints.get(parameters[place], Any) if len(parameters) > place else Any
     return MsgpackCodec(_concrete(command)), MsgpackCodec(_concrete(hints.get("return", Any)))
 

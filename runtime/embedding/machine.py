@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
 
 from ...base.errors import SnapshotFailed
+from ...raft.core.entry import Entry
 from ...raft.node.apply.machines import PreparingMachine
 from .applying import ProposalApplier, own_bytes, short_text
 from .dedupe import Ids
@@ -23,6 +24,13 @@ class EmbeddedMachine(ProposalApplier[C, R]):
 
     snapshot_bytes = 0
     """The size of the application's chunks in the last snapshot that was written or read."""
+    has_snapshot = False
+    """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
+    intercept: Callable[[Entry], bytes] | None = None
+    """Called instead of :meth:`apply`, until a snapshot replaces the state."""
+
+    def apply(self, entry: Entry) -> bytes:
+        return super().apply(entry) if self.intercept is None else self.intercept(entry)
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
@@ -35,6 +43,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         if isinstance(given, list | tuple) or inspect.isgeneratorfunction(self._machine.snapshot):
             # Run a generator and copy buffers now. Later, they would show a newer state.
             chunks = list(chunks)
+        self.has_snapshot = True
         return chain(head, chunks)
 
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -70,6 +79,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         """Replace the state with ``prepared``, and move the old ids into ``prepared``. An exception stops the node."""
         machine, head = self._machine, prepared.head
         if head is not None:
+            self.has_snapshot, self.intercept = True, None
             if isinstance(machine, PreparingMachine):
                 with self._naming("adopt"):
                     machine.adopt(prepared.state)
@@ -82,6 +92,17 @@ class EmbeddedMachine(ProposalApplier[C, R]):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.adopt(self.prepare(chunks))
+
+    def restore_application(self, chunks: list[bytes]) -> None:
+        """Replace only the application's state."""
+        if isinstance(self._machine, PreparingMachine):
+            self._machine.adopt(self._machine.prepare(iter(chunks)))
+        else:
+            self._machine.restore(list(chunks))
+
+    def forget_entries(self) -> None:
+        """Return to the ids and the version from before the first entry."""
+        self.adopt(Prepared(None, Ids(), None))
 
 
 @dataclass

@@ -28,7 +28,7 @@ from ..application.runtimes import Runtime
 from ..application.single import ADDRESS, SingleNode
 from ..config.extensions import Extensions, Platform, own_thread
 from ..process.starting import Patience
-from .admission import MachineUse, acquire, check_methods
+from .admission import MachineUse, acquire, check_methods, make_initial
 from .codec import Codec, checked, codecs_of, fields_of
 from .disk.driver import DiskDriver
 from .disk.state import DiskState
@@ -37,6 +37,7 @@ from .following import follow
 from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine
 from .protocols import AnyMachine, DiskStateMachine
+from .replay_guard import ReplayGuard
 from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
 from .submitting import check_id
@@ -180,11 +181,17 @@ class Node(Generic[C, R]):
         self._owner_loop = OwnerLoop()
         configuration = self._configuration
         patience = self._patience = Patience(0 if is_in_use_here(configuration.node.data_dir) else self._start_wait_s)
+        in_memory = self._machine if isinstance(self._machine, EmbeddedMachine) else None
+        make_runner = partial(self._platform.runner, asyncio.get_running_loop(), "fencepost-initial-state")
         try:
             async with self._starting:
+                if in_memory and self._use:
+                    await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
                 make = partial(RunningNode.open, configuration, extensions, self._machine, TIMEOUT_S)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
+                if in_memory and self._use:
+                    ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner).start()
                 if outbox is not None:
                     outbox._bind(running.submissions)
                 await running.start(patience)

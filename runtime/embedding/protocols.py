@@ -6,7 +6,7 @@ import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
-from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
+from typing import Any, Generic, Protocol, TypeVar, get_type_hints, runtime_checkable
 
 import msgspec
 
@@ -94,7 +94,8 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
         """Store the bookmark, delete those with indexes below ``keep_from``, and commit the batch, all atomically.
 
-        No sync is needed: a crash may lose the last batches, but never a part of one.
+        No sync is needed: a crash may lose the last batches, but never a part of one. A batch can be empty, so no
+        transaction may have begun.
         """
 
     @abstractmethod
@@ -137,9 +138,21 @@ def takes_context(machine: Any) -> bool:
     if isinstance(machine, DiskStateMachine):
         return True
     try:
-        inspect.signature(machine.apply, follow_wrapped=False).bind(0, 0, None)
+        outer, inner = inspect.signature(machine.apply, follow_wrapped=False), inspect.signature(machine.apply)
+    except (TypeError, ValueError):  # A compiled function may have no signature.
+        return False
+    if not (_accepts(outer, 2) and _accepts(outer, 3)):
+        return _accepts(outer, 2)
+    # A decorator may change the arguments, so the number of parameters of the function that it wraps proves nothing.
+    try:
+        return get_type_hints(machine.apply).get(next(iter(inner.parameters), "")) is ApplyContext
+    except Exception:  # With codecs of its own, a machine needs no annotations that can be resolved.
+        return False
+
+
+def _accepts(signature: inspect.Signature, arguments: int) -> bool:
+    try:
+        signature.bind(*range(arguments))
     except TypeError:
-        return True
-    except ValueError:  # A compiled function may have no signature.
-        pass
-    return False
+        return False
+    return True

@@ -35,6 +35,7 @@ RECOVERING = "recovering"
 """Marks an unfinished forced recovery."""
 BOOT = "boot"
 INSTANCES = "instances"
+INITIAL_STATE = "initial-state"
 LOG = "log"
 SNAPSHOTS = "snapshots"
 

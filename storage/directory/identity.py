@@ -9,6 +9,7 @@
     DIR/log/         the log
     DIR/reserve      a file that is deleted to free space on a full disk
     DIR/snapshots/   snapshots and their volumes
+    DIR/initial-state   how an embedded machine in memory began; optional, and unused once there is a snapshot
 
 The **instance id** is chosen at random when the directory is formatted. Peers remember it, so they notice if a node
 returns with a wiped disk. The ``identity`` file is renamed into place last: if it exists, formatting completed, and a
@@ -38,6 +39,7 @@ from .formatting import (
     BOOT,
     FORMATTING,
     IDENTITY,
+    INITIAL_STATE,
     INSTANCES,
     LOCK,
     LOG,
@@ -56,7 +58,9 @@ from .formatting import (
 )
 from .reserve import RESERVE, RESERVE_BYTES, Reserve
 
-_OURS = frozenset({LOCK, IDENTITY, FORMATTING, RESTORING, RECOVERING, BOOT, INSTANCES, LOG, SNAPSHOTS, RESERVE})
+_OURS = frozenset(
+    {LOCK, IDENTITY, FORMATTING, RESTORING, RECOVERING, BOOT, INSTANCES, INITIAL_STATE, LOG, SNAPSHOTS, RESERVE}
+)
 _FOREIGN_ALLOWED = frozenset({"lost+found"})
 """A fresh file system mounted as the data directory is as good as an empty directory."""
 
