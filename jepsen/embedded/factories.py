@@ -14,13 +14,13 @@ Factory = Callable[[], M] | Callable[[Path], M]
 
 def make_machine(factory: Callable[..., M], path: Path) -> M:
     """Call ``factory``, with ``path`` if it has a required parameter."""
-    if not _needs_argument(factory):
+    if not needs_argument(factory):
         return factory()
     path.parent.mkdir(parents=True, exist_ok=True)
     return factory(path)
 
 
-def _needs_argument(factory: Callable[..., object]) -> bool:
+def needs_argument(factory: Callable[..., object]) -> bool:
     try:  # A decorator may supply the parameters of the function that it wraps.
         inspect.signature(factory, follow_wrapped=False).bind()
     except TypeError:

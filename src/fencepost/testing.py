@@ -12,10 +12,11 @@ from __future__ import annotations
 from .jepsen.contracts.report import CellReport, ContractViolated, Report, Verdict
 from .jepsen.contracts.run import effect_contract
 from .jepsen.contracts.world import ClaimedEffect, NotShown, World
+from .jepsen.embedded.checking.script import StateMachineFaulty
 from .jepsen.embedded.cluster import Cluster
 from .jepsen.embedded.contexts import effect_context
 from .jepsen.embedded.draining import Stuck
-from .jepsen.embedded.machine_check import StateMachineFaulty, check_state_machine
+from .jepsen.embedded.machine_check import check_state_machine
 from .jepsen.embedded.outbox_runner import OutboxRunner
 from .jepsen.embedded.simulator import simulate
 from .runtime.sources.enqueue import enqueued, enqueued_async

@@ -2,9 +2,11 @@
 
 import sqlite3
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, assert_type
 
-from fencepost import Effect, EffectContext, Ending, OnEnd, Outbox
+from fencepost import ApplyContext, Effect, EffectContext, Ending, Node, OnEnd, Outbox, SqliteMachine
+from fencepost.testing import Cluster, check_state_machine
 
 outbox = Outbox()
 outbox.handlers("shop", guarantee="keyed")
@@ -61,3 +63,39 @@ async def use(db: sqlite3.Connection, charge: Effect[Order, str]) -> None:
     assert_type(await charge.enqueue_async(db, Order(1)), str)
     charge.enqueue(db, {"number": 1})  # type: ignore[arg-type]
     await charge.enqueue_async(db, 1)  # type: ignore[arg-type]
+
+
+class Orders:
+    last = 0
+
+    def apply(self, entry: ApplyContext, order: Order) -> int:
+        return entry.index
+
+    def snapshot(self) -> list[bytes]:
+        return []
+
+    def restore(self, chunks: object) -> None: ...
+
+
+def insert(db: sqlite3.Connection, context: ApplyContext, order: Order) -> str:
+    return "stored"
+
+
+def stored(path: Path) -> SqliteMachine[Order, str]:
+    return SqliteMachine(path, schema="", apply=insert)
+
+
+async def use_machines() -> None:
+    in_memory, on_disk = Node("n1.toml", Orders()), Node("n1.toml", stored(Path("orders.db")))
+    assert_type((await in_memory.propose(Order(1))).result, int)
+    assert_type((await on_disk.propose(Order(1))).result, str)
+    assert_type(await in_memory.read(lambda: 1), int)
+    assert_type(await on_disk.read(lambda db: str(db.total_changes)), str)
+    assert_type(await on_disk.snapshot(), int)
+    await in_memory.propose(1)  # type: ignore[arg-type]
+    await on_disk.propose(1)  # type: ignore[arg-type]
+    assert_type(Cluster(machine=Orders), Cluster[Orders])
+    assert_type(Cluster(machine=stored), Cluster[SqliteMachine[Order, str]])
+    check_state_machine(Orders, [Order(1)], state=lambda orders: orders.last)
+    check_state_machine(Orders, [Order(1)], state=lambda orders: orders.first)  # type: ignore[attr-defined]
+    check_state_machine(stored, [Order(1)], state=lambda db: db.execute("SELECT 1").fetchall())

@@ -1,0 +1,103 @@
+"""The log that a check applies, and the comparison of what its runs have seen."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from ....base.errors import ProposalRejected
+from ....base.units import SECOND
+from ....raft.core.entry import Entry, EntryKind
+from ....raft.node.apply.machines import CannotApply
+from ....runtime.embedding.applying import ProposalApplier
+from ....runtime.embedding.codec import Codec, codecs_of
+from ....runtime.embedding.envelope import Status, decode_result, decode_version
+from .flat import Flat, difference, flatten
+
+POINTS_MAX = 32
+"""States are compared, and snapshots taken, at about this many points in the list of commands. Results are compared
+after every command.
+"""
+REJECTED = "result (rejection)"
+_FIRST_TIME_NS = 1_700_000_000 * SECOND
+
+Trace = dict[int, Flat]
+"""Maps a number of applied entries to the last one's result and, for some numbers, the machine's state."""
+
+
+class StateMachineFaulty(AssertionError):
+    """Raised by :func:`check_state_machine`. The message names the command and the value that differs."""
+
+
+@dataclass(frozen=True)
+class Script:
+    make: Callable[..., Any]
+    entries: list[bytes]
+    """Commands, and the entries that raise the version. They are numbered from 1."""
+    state: Callable[[Any], object] | None
+    commands: Codec[Any] | None
+    results: Codec[Any] | None
+    on_disk: bool
+
+    @property
+    def end(self) -> int:
+        return len(self.entries)
+
+    @property
+    def points(self) -> list[int]:
+        return [*range(0, self.end, self.end // POINTS_MAX + 1), self.end]
+
+    def codecs(self, machine: Any) -> tuple[Codec[Any], Codec[Any]]:
+        own = (self.commands, self.results) if self.commands and self.results else codecs_of(machine)
+        return self.commands or own[0], self.results or own[1]
+
+    def version_at(self, number: int) -> int:
+        return max((decode_version(data) or 1 for data in self.entries[:number]), default=1)
+
+    def name(self, number: int) -> str:
+        return self._migration(number) or f"command {self._commands(number)}"
+
+    def after(self, number: int) -> str:
+        return "after " + (self._migration(number) or f"{self._commands(number)} commands")
+
+    def _commands(self, number: int) -> int:
+        return number + 1 - self.version_at(number)
+
+    def _migration(self, number: int) -> str:
+        version = number and decode_version(self.entries[number - 1])
+        return f"the migration to version {version}" if version else ""
+
+    def apply(self, number: int, adapter: ProposalApplier[Any, Any], results: Codec[Any]) -> Flat:
+        """Apply one entry, and return its result."""
+        entry = Entry(number, 1, EntryKind.EMBEDDED, _FIRST_TIME_NS + number * SECOND, self.entries[number - 1])
+        try:
+            answer = adapter.apply(entry)
+            if self._migration(number):
+                return {}
+            if (verdict := decode_result(answer)).status == Status.APPLIED:
+                return flatten(results.decode(verdict.result), "result")
+        except Exception as raised:
+            error = (raised.__cause__ or raised) if isinstance(raised, CannotApply) else raised
+            if isinstance(error, ProposalRejected) and self.on_disk and not self._migration(number):
+                return {REJECTED: repr(error.message)}
+            raise StateMachineFaulty(f"{self.name(number)} raised {error!r}") from error
+        raise StateMachineFaulty(f"{self.name(number)} was applied, but {verdict.detail}")
+
+    def compare(self, expected: Trace, found: Trace, what: str) -> None:
+        for number, values in found.items():
+            if differs := difference(expected[number], values):
+                raise StateMachineFaulty(f"{what}, {self.after(number)} {differs}")
+
+
+def only(values: Flat, *roots: str) -> Flat:
+    """The values whose paths begin with one of ``roots``. The root ``state`` includes the digest."""
+    return {path: value for path, value in values.items() if path.startswith(roots)}
+
+
+def digest_of(machine: Any, adapter: ProposalApplier[Any, Any]) -> Flat:
+    try:
+        adapter.state_digest()
+    except Exception as error:
+        raise StateMachineFaulty(f"state_digest() does not return bytes: {error!r}") from error
+    return {"state_digest()": repr(machine.state_digest())} if hasattr(machine, "state_digest") else {}
