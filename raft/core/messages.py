@@ -154,6 +154,7 @@ class Stalled(NamedTuple):
     """The sender applies no entries. It repeats this while that lasts. Handled outside the core."""
 
     reason: str
+    """Empty in the answer of a node that is not stalled and has applied ``failed_index``."""
     failed_index: int
     """The entry that its state machine failed on, or 0 if it waits for a state."""
     replayed: bool

@@ -23,6 +23,7 @@ ALLOWED: dict[str, str] = {
     "tests/runtime/embedding/test_backup.py::snapshot": "a state machine that blocks its node is what is tested",
     "tests/runtime/embedding/test_members.py::main": "on virtual time, until a leader gives up on a removed node",
     "tests/runtime/embedding/test_machine_faults.py::run": "on virtual time, until a pause of the node is over",
+    "tests/runtime/embedding/disk/support.py::pass_time": "on virtual time, which it checks",
     "tests/outbox/dispatch/test_isolation.py::slowly": "the same, for some commands, on virtual time",
 }
 """The allowed sleeps, as `file::function`, each with its reason."""

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 import pytest
 
-from fencepost import CommandInvalid, MachineTooOld, NoLeader, OutcomeUnknown
+from fencepost import CommandInvalid, FencepostError, MachineTooOld, NoLeader, OutcomeUnknown
 from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.program import KINDS_BYTES_MAX, Program
 
@@ -76,14 +76,16 @@ def test_kinds_are_announced_only_if_tags_tell_all_of_them_and_fit_in_a_handshak
 
 
 @simulated
-async def test_a_member_that_was_absent_stalls_at_a_new_kind_until_its_upgrade():
+async def test_a_member_that_was_absent_stops_at_a_new_kind_because_the_majority_can_do_without_it():
     async with Fleet(NewTyped, NewTyped, OldTyped) as fleet:
         await fleet.transfer_leadership("n1")
         await fleet.stop("n3")
         await fleet.lines("n1")
         await fleet.nodes["n1"].propose(Reset())
         await fleet.start("n3")
-        await stall(fleet, "n3")
+        with pytest.raises(FencepostError, match="deploy the one that proposed the command"):
+            await fleet.nodes["n3"].stopped()
+        assert await fleet.lines("n2") == ["Reset"]
         await fleet.deploy(NewTyped, "n3")
         assert await fleet.lines("n3") == ["Reset"]
 
@@ -125,6 +127,15 @@ async def test_a_command_that_fails_everywhere_stops_all_nodes_and_can_be_skippe
         await fleet.start()
         await fleet.nodes["n1"].propose(ADD)
         assert await fleet.lines("n2") == ["add"]
+
+
+@simulated
+async def test_a_command_that_fails_on_its_leader_and_all_running_nodes_stops_them_although_a_voter_is_down():
+    async with Fleet(Old, Old, Old) as fleet:
+        await fleet.stop(await fleet.follower())
+        with pytest.raises(OutcomeUnknown):
+            await fleet.nodes[await fleet.leader()].propose(RESET)
+        assert [type(error.__cause__) for error in await fleet.failures()] == [KeyError, KeyError]
 
 
 @simulated
