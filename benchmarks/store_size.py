@@ -1,6 +1,6 @@
 """What the size of a ``SqliteMachine`` costs: restarts, memory, turns of the loop, and a new member.
 
-    python -m benchmarks.store_size [--megabytes 10,2000] [--restarts 5] [--json FILE]
+    python -m benchmarks.store_size [--megabytes 10,2000] [--restarts 5] [--ids] [--json FILE]
 
 For each size, 64 callers fill three processes with default settings through the log, in rows of 4,000 bytes. A follower
 is then killed and started again, and timed from the start of its process to its first linearizable read. The files stay
@@ -75,11 +75,11 @@ class Nodes:
         return time.perf_counter() - began
 
 
-async def measure(nodes: Nodes, megabytes: int, restarts: int) -> dict[str, Any]:
+async def measure(nodes: Nodes, megabytes: int, restarts: int, with_ids: bool) -> dict[str, Any]:
     for name in FOUNDERS:
         await nodes.start(name)
     leader, first_term = await nodes.leader()
-    puts = await nodes.ask(leader, "fill", megabytes * 10**6)
+    puts = await nodes.ask(leader, "fill", megabytes * 10**6, with_ids)
     leader, _ = await nodes.leader()
     follower = next(name for name in FOUNDERS if name != leader)
     restarts_s = [await nodes.restart_s(follower) for _ in range(restarts)]
@@ -94,14 +94,14 @@ async def measure(nodes: Nodes, megabytes: int, restarts: int) -> dict[str, Any]
     return figures | joined | {"elections": (await nodes.leader())[1] - first_term}
 
 
-async def run(sizes: list[int], restarts: int) -> list[dict[str, Any]]:
+async def run(sizes: list[int], restarts: int, with_ids: bool) -> list[dict[str, Any]]:
     print(machine())
     rows = []
     for megabytes in sizes:
         with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
             nodes = Nodes(Path(folder))
             try:
-                rows.append(row := await measure(nodes, megabytes, restarts))
+                rows.append(row := await measure(nodes, megabytes, restarts, with_ids))
             finally:
                 for name in list(nodes.running):
                     await nodes.kill(name)
@@ -123,9 +123,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", default="10,2000", help="sizes of the state, comma-separated")
     parser.add_argument("--restarts", type=int, default=5)
+    parser.add_argument("--ids", action="store_true", help="fill with ids, of which a start loads the last 100,000")
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
-    rows = asyncio.run(run([int(size) for size in arguments.megabytes.split(",")], arguments.restarts))
+    rows = asyncio.run(run([int(size) for size in arguments.megabytes.split(",")], arguments.restarts, arguments.ids))
     if arguments.json:
         arguments.json.write_text(json.dumps({"machine": machine(), "rows": rows}, indent=2) + "\n")
 

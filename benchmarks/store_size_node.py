@@ -33,10 +33,10 @@ class TurnMeter(selectors.DefaultSelector):
         return events
 
 
-async def fill(node: Node[Any, Any], size: int) -> int:
+async def fill(node: Node[Any, Any], size: int, with_ids: bool) -> int:
     async def caller() -> None:
         for number in numbers:
-            await node.propose((f"{number:016}", value), id=uuid.uuid4())
+            await node.propose((f"{number:016}", value), id=uuid.uuid4() if with_ids else None)
 
     numbers, value = iter(range(size // ROW_BYTES)), os.urandom(ROW_BYTES)
     await asyncio.gather(*(caller() for _ in range(CALLERS)))
@@ -70,8 +70,8 @@ async def serve(name: str, peers: dict[str, str], folder: Path, turns: TurnMeter
                     answer = await node.read(get) == VALUE
                 case ["count"]:
                     answer = await node.read(count_puts, timeout_s=600)
-                case ["fill", size]:
-                    answer = await fill(node, size)
+                case ["fill", size, with_ids]:
+                    answer = await fill(node, size, with_ids)
                 case ["add", new, address]:
                     answer = await add_under_writes(node, new, address)
             print(json.dumps(answer), flush=True)

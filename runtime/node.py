@@ -36,6 +36,8 @@ from .config.extensions import Extensions
 from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
+from .embedding.disk.defaults import with_short_log
+from .embedding.disk.driver import DiskDriver
 from .loading import Loaded, load
 from .ports import Ports, Settings
 from .process.starting import Patience
@@ -264,6 +266,8 @@ class Server(ConfiguredNode):
 
 
 def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Settings:
+    if isinstance(extensions.machine, DiskDriver):
+        configuration = with_short_log(configuration)
     election_timeout = configuration.raft.election_timeout_ns
     options = Options(
         election_timeout=election_timeout,

@@ -5,13 +5,15 @@ from __future__ import annotations
 import uuid
 from collections import deque
 from collections.abc import Iterable
-from typing import NamedTuple
+
+import msgspec
 
 from ...base.units import SECOND
 from .envelope import Retention
 
 _MS = 1_000_000
 _UUID_LENGTH = 36
+_RECORD_BYTES = 80
 
 AHEAD_NS = 60 * SECOND
 """How far an id's timestamp may be ahead of cluster time for the id to be recognised after it has expired.
@@ -21,11 +23,13 @@ therefore cause every new id to be refused.
 """
 
 
-class Remembered(NamedTuple):
+class Remembered(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """There are many of these, so they are kept out of the garbage collector's passes, which block the loop."""
+
     operation_id: str
     digest: bytes
     """Digest of the encoded command."""
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
+    index: int
     term: int
     time_ns: int
     """The cluster time at which the proposal was applied."""
@@ -50,6 +54,11 @@ class Ids:
     @property
     def last_index(self) -> int:
         return self._order[-1].index if self._order else 0
+
+    @property
+    def size_bytes(self) -> int:
+        """Roughly the size of the records in a snapshot."""
+        return self._result_bytes + _RECORD_BYTES * len(self._order)
 
     def find(self, operation_id: str) -> Remembered | None:
         return self._by_id.get(operation_id)

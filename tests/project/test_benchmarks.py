@@ -155,3 +155,11 @@ def test_embedded_nodes_are_compared_with_pysyncobj_and_etcd(tmp_path: Path) -> 
     writers, readers = ["fencepost", "pysyncobj", "etcd"], ["fencepost", "etcd"]
     assert [list(row["rates"]) for row in rows] == [writers, writers, readers, readers]
     assert all(rate > 0 for row in rows for rate in row["rates"].values())
+
+
+def test_sqlite_store_is_compared_with_etcd() -> None:
+    assert run("benchmarks.store", "--rounds", "1", "--seconds", "0.2", "--callers", "8").count("x etcd") == 6
+
+
+def test_sqlite_store_is_restarted_and_joined() -> None:
+    assert "a fourth node joins in" in run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--ids")

@@ -139,6 +139,11 @@ class DiskDriver(LoopObserver):
 
     # -- snapshots ----------------------------------------------------------------------------------
 
+    @property
+    def snapshot_bytes(self) -> int:
+        """What paces ordinary snapshots. Each writes all ids and their results again."""
+        return self.state.ids.size_bytes
+
     def capture(self, whole: bool, done: OnCaptured) -> None:
         def capture() -> Captured:
             head, copy, is_whole = self.state.capture(whole)
