@@ -68,6 +68,8 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
         return
     if progress.acknowledged(match_index):
         progress.matched_at = state.now
+        if match_index >= state.commit_index:
+            progress.log_kept_until = 0  # The follower has caught up, so its next silence is not a load.
         if advance_commit_index(state):
             committed_more(state)
     if state.role is not Role.LEADER or state.lost_quorum():

@@ -314,6 +314,13 @@ def test_log_is_kept_for_a_loading_follower_until_it_is_too_long_or_the_follower
     assert [compact_after(node, 10) for _ in range(3)] == [10, 10, 24]
 
 
+def test_no_log_is_kept_for_a_follower_that_stops_after_it_has_caught_up() -> None:
+    node = loading()
+    node.receive("n3", InstallSnapshotResponse(node.raft.current_term, 10, 0, True, node.now))
+    node.acknowledge("n3", 11)
+    assert compact_after(node, 10) == 14
+
+
 def test_a_deleted_snapshot_is_sent_anew_only_if_the_follower_lacks_its_last_chunk() -> None:
     node = loading()
     compact_after(node, 10)
