@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from ...base.errors import StaleLeader
 from ...outbox.resource import AttemptStatus
 from ...raft.core.entry import Entry, EntryKind
+from ...runtime.embedding.envelope import decode_version
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
 from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall
@@ -88,7 +89,7 @@ def unrequested(jobs: Iterable[Job], committed: Iterable[Entry]) -> list[Entry]:
 
 
 def _is_clients(entry: Entry) -> bool:
-    return entry.kind == EntryKind.EMBEDDED or is_submission(entry)
+    return (entry.kind == EntryKind.EMBEDDED and decode_version(entry.data) is None) or is_submission(entry)
 
 
 def repeated(jobs: Iterable[Job], committed: Iterable[Entry]) -> dict[str, tuple[int, ...]]:

@@ -59,6 +59,7 @@ from .raft.leader_append_only import LeaderAppendOnly
 from .raft.leader_completeness import LeaderCompleteness
 from .raft.lease import Lease
 from .raft.log_matching import LogMatching
+from .raft.machine_on_disk import MachineOnDisk
 from .raft.majority_time import MajorityTime
 from .raft.monotone import Monotone
 from .raft.one_change_in_flight import OneChangeInFlight
@@ -87,6 +88,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     OneChangeInFlight,
     SnapshotEqualsReplay,
     EqualState,
+    MachineOnDisk,
     Acknowledged,
     Lease,
     Reads,

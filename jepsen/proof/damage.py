@@ -7,6 +7,7 @@ from pathlib import Path
 from ...storage.log.records import SECTOR_BYTES, header_at
 from ...storage.log.segments import HEADER_BYTES, decode_segment_header
 from ..sim.files.disk import NO_LIMIT, SimDisk
+from ..sim.on_disk.store import FILE, LOST_FILE
 
 
 def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:
@@ -31,7 +32,7 @@ def _rottable_bytes(disk: SimDisk, path: Path) -> int:
     looks like a torn write.
     """
     content = disk.read(path)
-    if path.name == "lock":
+    if path.name == "lock" or path in (FILE, LOST_FILE):
         return 0
     if path.suffix != ".log" or path != max(each for each in disk.files() if each.suffix == ".log"):
         return len(content)

@@ -21,7 +21,7 @@ from .faults.operators import ask_about_commands
 from .initial_states.past import begin
 from .liveness import Liveness
 from .plan import Fault, Plan
-from .schedule import DISASTERS, EXTRAS
+from .schedule import DISASTERS, EXTRAS, SLOW_LOAD
 from .shrink import Failure
 from .stage import Stage
 from .world_setup import world_of
@@ -117,9 +117,10 @@ class Run:
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
         if where := plan.settings.get("lacking"):
             stall(stage, str(where))
-        # Other faults seldom leave a leader in peace for as long as a healthy command may have to wait.
-        for fault in [fault for fault in plan.faults if fault.kind == "resource.partly-broken"][:1]:
-            KINDS[fault.kind].inject(stage, fault.parameters)
+        # Other faults seldom leave a leader in peace for long enough to judge these.
+        for kind in (SLOW_LOAD, "machine.slow", "resource.partly-broken"):
+            for fault in [fault for fault in plan.faults if fault.kind == kind][:1]:
+                KINDS[kind].inject(stage, fault.parameters)
         self.liveness.check_stability(plan.quiet_ns)
         final_scan(world)
         if stage.contenders.restore_after_ns:

@@ -70,6 +70,11 @@ ON_END_EVERY = 4
 LACKING = {0: "resource", 50: "nodes"}
 """Who lacks an effect for a while after healing, by the last two digits of the seed."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
+MACHINE_KINDS = [name for name in KINDS if name.startswith("machine.")]
+ON_DISK_SHARE = 0.25
+"""The share of machines on disk among the runs that start empty and have no holders. They get faults of their own."""
+SLOW_LOAD = "snapshot.slow-load"
+SLOW_LOAD_SHARE = 0.08
 DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
 FORGETTING = ("cluster.wrong-disks", "source.restore")
 EXTRAS = {
@@ -91,6 +96,7 @@ EXTRAS = {
     **dict.fromkeys(FORGETTING, 0.07),
 }
 """The share of runs that get one extra fault of each of these kinds. Such a fault waits for an active leader."""
+DRAWN_APART = {*HOLDER_KINDS, *MACHINE_KINDS, SLOW_LOAD, *EXTRAS}
 ROWS_AT_LOSS_SHARE = 0.6
 """A run that loses data gets this second chance of having rows in its source."""
 HORIZON_S = 20
@@ -100,6 +106,8 @@ DIRECTED = {
     **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
     **{name: Focus(hard_state=name) for name in sorted(INITIAL_STATES)},
     **{name: Focus(name, faults=3) for name in ("clients.rows", "clients.pipeline", "resource.partly-broken")},
+    **{name: Focus(name, {"on_disk": 1}) for name in MACHINE_KINDS},
+    SLOW_LOAD: Focus(SLOW_LOAD, {"snapshot_entries": 8}, faults=1),
     "observed.stale-holder": Focus("holder.pause", {"holders": HOLDERS}),
     "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
@@ -115,15 +123,19 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     shape, content = stream(seed, "shape"), stream(seed, "faults")
     size = shape.random()
     hard_state = shape.choice(sorted(INITIAL_STATES)) if shape.random() < INITIAL_STATE_SHARE else ""
-    hard_state = focus.hard_state or hard_state
+    hard_state = "" if focus.settings.get("on_disk") else focus.hard_state or hard_state
     drawn = 5 if size < FIVE_SHARE else 1 if size > 1 - SINGLE_SHARE and not hard_state else 3
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
     settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders}
     settings["lacking"] = LACKING.get(seed % 100, "")
+    machine = stream(seed, "state machine")
+    settings["on_disk"] = int(machine.random() < ON_DISK_SHARE and focus is NO_FOCUS and not (hard_state or holders))
     if focus is not NO_FOCUS:
         # A limit, or smaller batches, would thin out the commands that a focus relies on.
         settings |= {"max_pending": 0, "one_per_lane": 0, "lacking": "", **focus.settings}
+    if settings["on_disk"]:
+        settings["level"] = SUPPORTED_LEVEL  # At lower levels, a machine on disk takes no commands.
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     settings["on_end_in_lane"] = int(settings["on_end"] and settings["level"] >= 5 and seed // ON_END_EVERY % 2 == 0)
@@ -134,6 +146,10 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)[: focus.faults]
     if focus is NO_FOCUS:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
+        if machine.random() < SLOW_LOAD_SHARE and not holders:
+            faults += _faults(machine, [SLOW_LOAD], safety_ns, 3 * scale.pace_ns)[:1]
+        if settings["on_disk"]:
+            faults += _faults(machine, MACHINE_KINDS, safety_ns, 2 * scale.pace_ns)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     settings["source"] = int(any(fault.kind in ("clients.rows", *FORGETTING) for fault in faults))
     if hard_state or settings["level"] < STAMPS_LEVEL:
@@ -178,7 +194,7 @@ def _subset(random: Random) -> list[str]:
     """Choose three to eight kinds of fault at random, by ``Kind.weight``. Each kind in ``OFTEN`` is included with the
     probability given there.
     """
-    names = [name for name in KINDS if name not in HOLDER_KINDS and name not in EXTRAS]
+    names = [name for name in KINDS if name not in DRAWN_APART]
     wanted = random.randint(3, 8)
     chosen = [name for name, share in OFTEN.items() if random.random() < share]
     while len(chosen) < wanted:

@@ -449,9 +449,12 @@ class Stage:
         return stage
 
     def heal(self) -> None:
-        """Undo all reversible faults, and restart stopped nodes."""
+        """Undo all reversible faults, and restart the nodes that are stopped or have an old program."""
         self.world.note("healed")
         self._undo_faults()
+        for node in self.world.up():
+            if node.driver and node.driver.program.version < self.world.machine_version:
+                self.world.kill(node.name)
         self.supervise()
 
     def _undo_faults(self) -> None:
@@ -471,7 +474,7 @@ class Stage:
             resource.unreached.clear()
         for host in world.hosts.values():
             clear_faults(host.disk)
-            host.sync_extra_ns = 0
+            host.sync_extra_ns = host.machine_extra_ns = host.load_ns = 0
             host.set_rate(0)
             world.resume_syncs(host.name)
             if host.node is not None:

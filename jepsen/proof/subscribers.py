@@ -14,6 +14,7 @@ from ..invariants.property import PropertyViolated
 from ..sim.application import Application
 from ..sim.node import SimNode
 from ..sim.observer import Observer
+from ..sim.on_disk.model import DiskModel
 from ..sim.world import World
 
 APPLIED_ONLY = "subscribers get what was applied"
@@ -23,15 +24,16 @@ RETRY_S = 0.5
 @dataclass
 class _Subscriber:
     node: SimNode
-    application: Application
+    application: Application | DiskModel
     after: int
     """The subscriber has received every applied command up to this index."""
 
     def expected(self) -> tuple[int, str] | None:
-        return next((each for each in self.application.journal.commands if each[0] > self.after), None)
+        return next((each for each in self.application.commands if each[0] > self.after), None)
 
     async def run(self) -> None:
-        node, machine = self.node, self.application.embedded
+        node = self.node
+        machine = node.driver.state if node.driver else self.application.embedded
         watch = Watch(node.loop, node.directory.incarnation, machine)
         node.loop.observe(watch)
         connection = LocalConnection(node.service, node.process.loop)
@@ -64,7 +66,7 @@ class Subscribers(Observer):
                 self.node_started(node)
 
     def node_started(self, node: SimNode) -> None:
-        assert isinstance(node.registers, Application)
+        assert isinstance(node.registers, Application | DiskModel)
         subscriber = _Subscriber(node, node.registers, node.raft.log.previous_index)
         task = node.process.loop.create_task(subscriber.run())
         task.add_done_callback(asyncio.Task.result)

@@ -16,6 +16,7 @@ from ...outbox.state.on_end import OnEnd, OnEndByEffect, OnEndInLane
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import Options
 from ..sim.application import Application
+from ..sim.on_disk.model import DiskModel
 from ..sim.resource import ResourceSpec
 from ..sim.settings import DiskSettings, NetworkSettings, ResourceSettings
 from ..sim.streams import stream
@@ -30,6 +31,7 @@ KEY_MARGIN_NS = 100 * SECOND
 any call.
 """
 BURST = 15
+CATCH_UP_BYTES = 64 << 10
 PERMANENT_SHARE = 0.2
 """The share of failing commands that fail permanently."""
 
@@ -104,6 +106,7 @@ def options_of(settings: Parameters) -> Options:
         stall_bound=int(settings["stall_bound_ms"]) * MILLISECOND,
         snapshot_entries=int(settings["snapshot_entries"]),
         retained_entries=int(settings["retained_entries"]),
+        catch_up_bytes=CATCH_UP_BYTES,
         chunk_bytes=int(settings["chunk_bytes"]),
         append_bytes_max=int(settings["append_bytes_max"]),
         in_flight_max=int(settings["in_flight_max"]),
@@ -134,7 +137,7 @@ def world_of(plan: Plan) -> World:
         ),
         source=bool(settings.get("source", 0)),
         keep_rows=bool(settings.get("keep_rows", 0)),
-        application=Application,
+        application=DiskModel if settings.get("on_disk") else Application,
         level=int(settings.get("level", SUPPORTED_LEVEL)),
         on_end=on_end_of(settings),
         retention=Retention(int(settings.get("retention_s", 0)) * SECOND, 0),

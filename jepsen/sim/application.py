@@ -15,8 +15,8 @@ from .registers import Registers
 
 IDS_KEPT = 4
 """How many proposal ids the embedded machine remembers. The number is small, so that ids expire during a run."""
-_FOR_REGISTERS = b'["'
-_TEXT: MsgpackCodec[str] = MsgpackCodec(str)
+FOR_REGISTERS = b'["'
+TEXT: MsgpackCodec[str] = MsgpackCodec(str)
 
 
 class Journal:
@@ -42,15 +42,20 @@ class Application(Registers):
     def __init__(self) -> None:
         super().__init__()
         self.journal = Journal()
-        self.embedded = EmbeddedMachine(self.journal, _TEXT, _TEXT)
+        self.embedded = EmbeddedMachine(self.journal, TEXT, TEXT)
+
+    @property
+    def commands(self) -> list[tuple[int, str]]:
+        """What subscribers get."""
+        return self.journal.commands
 
     def check_proposal(self, data: bytes) -> bytes:
-        if not data.startswith(_FOR_REGISTERS):
+        if not data.startswith(FOR_REGISTERS):
             return self.embedded.check_proposal(data)
         return data
 
     def apply(self, entry: Entry) -> bytes:
-        if entry.data.startswith(_FOR_REGISTERS):
+        if entry.data.startswith(FOR_REGISTERS):
             return super().apply(entry)
         self.embedded.apply(entry)
         return b""
@@ -72,4 +77,4 @@ class Application(Registers):
 
 def journal_entry(operation_id: str, command: str) -> bytes:
     """A proposal encoded as ``Node.propose`` would send it."""
-    return encode_envelope(Envelope(operation_id, Retention(ids=IDS_KEPT), _TEXT.encode(command)))
+    return encode_envelope(Envelope(operation_id, Retention(ids=IDS_KEPT), TEXT.encode(command)))

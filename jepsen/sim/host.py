@@ -48,6 +48,12 @@ class Host:
         """The error of the last start, if it failed."""
         self.syncs_hang = False
         self.sync_extra_ns = 0
+        self.machine_extra_ns = 0
+        """How much longer each job of a state machine on disk takes."""
+        self.load_ns = 0
+        """How long it takes to load a received snapshot."""
+        self.load_blocks = False
+        """Whether that blocks the node's loop, and not only a thread."""
         self.rate_ppm = 0
         self.skew_ns = 0
         self.earlier_skews_ns: list[int] = []
@@ -80,6 +86,10 @@ class Host:
         if drawn < settings.tail:
             return int(self.chance.random() * settings.tail_max_ns) + self.sync_extra_ns
         return settings.sync_min_ns + int(drawn * settings.sync_spread_ns) + self.sync_extra_ns
+
+    def machine_ns(self) -> int:
+        """How long the next job of a state machine on disk takes, or ``HANGS``."""
+        return HANGS if self.syncs_hang else self.sync_ns() + self.machine_extra_ns
 
     def crash_disk(self, loss: Loss) -> None:
         if loss is Loss.NOTHING:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
@@ -22,6 +23,8 @@ from .clock import SimClock
 from .effects import QueryableClient, ResourceClient, SimRuntime
 from .files.disk_workers import DiskWorker, LogWriter, SimRunner
 from .net.transport import SimTransport
+from .on_disk.driver import SimDriver
+from .on_disk.model import DiskModel
 from .process import Process
 from .table import SOURCE, SimTable
 
@@ -64,7 +67,10 @@ class SimNode(WiredNode):
         self.host = host
         self.process = process
         self._world = world
-        self.registers = world.application()
+        model = self.registers = world.application()
+        self.driver = SimDriver(self, model, world.machine_version) if isinstance(model, DiskModel) else None
+        self.loads = 0
+        """How many received snapshots this process has begun to load."""
         self.effects_thread = process.thread()
         self.runners: dict[str, SimRunner] = {}
         directory = DataDirectory.open(
@@ -85,10 +91,11 @@ class SimNode(WiredNode):
             clock=process.clock,
             randomness=host,
             transport=partial(SimTransport, world.network, process, directory),
-            runner=lambda name: self.runners.setdefault(name, SimRunner(process.loop, process.thread(), host.sync_ns)),
+            runner=self._make_runner,
+            while_loading=self._loading,
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             definitions=self._definitions,
-            machine=self.registers,
+            machine=self.driver or self.registers,
             sources={SOURCE: Source("sqlite", partial(SimTable, table), table.waited_for, table.keep_ns)}
             if table
             else {},
@@ -109,7 +116,26 @@ class SimNode(WiredNode):
         if world.database:
             relays = SimRuntime(process.loop, process.thread(unwinds=True))
             self.sources._runtime = relays  # type: ignore[assignment]  # In place of a real thread.
-        self.disk_workers: list[DiskWorker] = [self.writer, *self.runners.values()]
+        self.recovered_index = self.raft.log.last_index
+
+    def _make_runner(self, name: str) -> SimRunner:
+        duration_ns = self.host.machine_ns if name == "machine" else self.host.sync_ns
+        runner = SimRunner(self.process.loop, self.process.thread(), duration_ns)
+        self.runners[f"{name} {len(self.runners)}" if name in self.runners else name] = runner
+        return runner
+
+    @property
+    def disk_workers(self) -> list[DiskWorker]:
+        return [self.writer, *self.runners.values()]
+
+    @contextmanager
+    def _loading(self) -> Iterator[None]:
+        if runner := self.runners.get("snapshots"):  # Otherwise the node is starting.
+            self.loads += 1
+            runner.extra_ns = self.host.load_ns
+            if self.host.load_ns and self.host.load_blocks:
+                self.process.loop.block(self.host.load_ns)
+        yield
 
     def _connect_resources(self) -> dict[str, ResourceClient]:
         return {

@@ -36,9 +36,12 @@ class Registers:
         self.entries = 0
 
     def apply(self, entry: Entry) -> bytes:
+        return self.execute(entry.data)
+
+    def execute(self, data: bytes) -> bytes:
         self.entries += 1
         try:
-            asked = json.loads(entry.data)
+            asked = json.loads(data)
         except ValueError:
             return b""
         match asked:

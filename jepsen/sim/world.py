@@ -30,6 +30,7 @@ from .members import Question
 from .net.network import Network
 from .node import CLUSTER_ID, SimNode
 from .observer import Hooks, Observer
+from .on_disk.model import DiskModel
 from .process import Process
 from .quiet import logging_to
 from .registers import Registers
@@ -73,6 +74,9 @@ class World:
     ) -> None:
         self.application = application
         """Makes a node's state machine for plain proposals."""
+        self.on_disk = application is DiskModel
+        self.machine_version = 1
+        """The version of the machine on disk in each process that starts from now on."""
         self.retention = retention
         self.on_end = on_end or {}
         self.level = level

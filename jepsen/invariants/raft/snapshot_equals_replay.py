@@ -35,13 +35,19 @@ class SnapshotEqualsReplay(Property):
     def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         label = actions.take_snapshot
         # A follower may have postponed applying some entries. It applies them before it takes the snapshot.
-        if label and label.last_index != max(actions.apply_to, node.applied, node.node.loop.executor.postponed):
+        # So does a machine on disk with all the entries that wait for its thread.
+        waiting = before.apply_reported if node.node.driver else node.node.loop.executor.postponed
+        if label and label.last_index != max(actions.apply_to, node.applied, waiting):
             raise self.broken(f"{node} takes a snapshot of {label.last_index}, and its state is that of {node.applied}")
         if isinstance(event, SnapshotTaken | SnapshotReceived):
             self._check_label(node, event.snapshot)
 
     def _check_label(self, node: ObservedNode, snapshot: Snapshot) -> None:
         """Check that all nodes encode the snapshot at one index as the same bytes."""
+        if (
+            node.node.driver
+        ):  # Its snapshots may or may not be whole, so their contents are compared when they are used.
+            snapshot = snapshot._replace(size_bytes=0, checksum=0)
         known = self._labels.setdefault(snapshot.last_index, snapshot)
         if known != snapshot:
             raise self.broken(f"{node} has {snapshot}, and elsewhere the snapshot of {known.last_index} is {known}")

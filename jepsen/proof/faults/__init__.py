@@ -9,6 +9,7 @@ from . import (
     features,
     histories,
     holders,
+    machine,
     membership,
     network,
     older_database,
@@ -16,6 +17,7 @@ from . import (
     operators,
     process,
     resource,
+    slow_load,
 )
 from .kind import KINDS, Kind
 
@@ -28,6 +30,7 @@ __all__ = [
     "features",
     "histories",
     "holders",
+    "machine",
     "membership",
     "network",
     "older_database",
@@ -35,4 +38,5 @@ __all__ = [
     "operators",
     "process",
     "resource",
+    "slow_load",
 ]

@@ -84,6 +84,7 @@ def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -
         source=True,
     )
     second.wrong_disks = True
+    second.machine_version = world.machine_version
     second.run_for(world.now_ns)
     assert second.database is not None
     second.database.copy_from(database)

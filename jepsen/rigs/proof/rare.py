@@ -44,6 +44,10 @@ def _features(kinds: str, faults: int = 2, **settings: int | str) -> Focus:
 _WRONG_DISKS = _features("cluster.wrong-disks", 1, level=6)
 _OLDER_SOURCE = _features("source.restore", 1, level=6, on_end=1)
 _KEPT = _features("clients.rows cluster.restore", 3, level=6, keep_rows=1, resources="naked")
+_SLOW_LOAD = _features("snapshot.slow-load", 1, snapshot_entries=8, retained_entries=0)
+_CRASHES = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=20)
+_BEHIND = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=8, retained_entries=0)
+_OLD_FILES = _features("machine.retries machine.old-file", 8, on_disk=1, snapshot_entries=8)
 
 RARE = {
     "votes in a joint configuration are counted among the new voters only": Focus(
@@ -111,6 +115,19 @@ RARE = {
     ),
     "a resource does not deduplicate": _REPEATS,
     "a resource forgets what it has accepted": _REPEATS,
+    # Large state machines, and those on disk
+    "a slow load starts again once its snapshot is deleted": _SLOW_LOAD,
+    "no log is kept for a member that is silent while it loads": _SLOW_LOAD,
+    "the log is kept for a slow member without limit": _SLOW_LOAD,
+    "a machine is not synced before the log is compacted": _CRASHES,
+    "a replay applies commands again": _CRASHES,
+    "results are not taken from bookmarks": _CRASHES,
+    "bookmarks are deleted before a snapshot covers them": _CRASHES,
+    "a snapshot is sent without the machine's files": _BEHIND,
+    "a machine goes on from an outdated file": _OLD_FILES,
+    "a member that has lost its file does not ask for it": _OLD_FILES,
+    "subscribers get rejected commands": _CRASHES,
+    "the version rises before every member has it": _features("machine.retries machine.upgrade", 8, on_disk=1),
     # Leases and scopes
     "a scope's token is the term": _holders("holder.drift"),
     "a scope's token ignores a restore": _holders("holder.restore"),

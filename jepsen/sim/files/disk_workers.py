@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from ....base.errors import StorageError
@@ -66,6 +67,8 @@ class SimRunner(DiskWorker):
         super().__init__(thread, duration_ns)
         self._node = node
         self._jobs: deque[tuple[Callable[[], Any], Completion]] = deque()
+        self.extra_ns = 0
+        """A job sets this if it goes on computing after its disk operations."""
 
     def run(self, work: Callable[[], Any], done: Completion) -> None:
         self._jobs.append((work, done))
@@ -84,9 +87,15 @@ class SimRunner(DiskWorker):
     def _work(self) -> None:
         work, done = self._jobs[0]
         try:
-            self._node.call_soon(done, work(), None)
+            report = partial(done, work(), None)
         except Exception as error:
-            self._node.call_soon(done, None, error)
+            report = partial(done, None, error)
+        if extra_ns := self.extra_ns:
+            self.extra_ns = 0
+            self.thread.block(extra_ns)
+            self.thread.call_soon(self._node.call_soon, report)
+        else:
+            self._node.call_soon(report)
         self._jobs.popleft()
 
 

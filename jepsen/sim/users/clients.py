@@ -116,7 +116,8 @@ class Client:
     def read(self, key: str, *, consistency: str = "linearizable", at: str = "", name: str = "") -> Job:
         """Read a register or a list: ``linearizable``, ``lease`` or ``stale``. Any node may be asked."""
         parameters = {"key": key, "consistency": consistency}
-        job = Job(self.name, Kind.READ, name or f"read {key}", method="registers.read", parameters=parameters)
+        method = "registers.view" if self.world.on_disk else "registers.read"
+        job = Job(self.name, Kind.READ, name or f"read {key}", method=method, parameters=parameters)
         return self._begin(job, at)
 
     def call(self, method: str, *, at: str = "", once: bool = False, **parameters: Any) -> Job:

@@ -17,6 +17,7 @@ AREAS = {
     "protocol",
     "storage",
     "transport",
+    "machines",
     "outbox",
     "effects",
     "answers",
@@ -77,6 +78,20 @@ def test_stall_that_health_hides_breaks_the_property_about_health(name: str) -> 
 )
 def test_fault_in_the_comparison_breaks_its_own_property(name: str, about: str) -> None:
     assert hunt(Task(1, SHORT, name)).about == about
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "about"),
+    [
+        ("a slow load starts again once its snapshot is deleted", "catching up"),
+        ("a machine is not synced before the log is compacted", "machine on disk"),
+        ("a replay applies commands again", "machine on disk"),
+        ("results are not taken from bookmarks", "machine on disk"),
+    ],
+)
+def test_fault_around_a_large_machine_breaks_its_own_property(name: str, about: str) -> None:
+    assert hunt(Task(10_001, SHORT, name)).about == about
 
 
 def test_planting_needs_function_and_existing_line() -> None:

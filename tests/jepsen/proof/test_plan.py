@@ -6,7 +6,7 @@ import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.initial_states import INITIAL_STATES
-from fencepost.jepsen.proof.schedule import EXTRAS, HOLDER_KINDS, SHORT, plan_of
+from fencepost.jepsen.proof.schedule import DRAWN_APART, SHORT, plan_of
 from fencepost.jepsen.proof.world_setup import options_of
 from fencepost.jepsen.sim.streams import stream
 
@@ -32,7 +32,7 @@ def test_plans_together_cover_all_fault_types_although_each_plan_uses_few() -> N
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
     assert {plan.hard_state for plan in plans} == {*INITIAL_STATES, ""}
     assert {plan.nodes for plan in plans} == {1, 3, 5}
-    assert all(len({fault.kind for fault in plan.faults} - {*HOLDER_KINDS, *EXTRAS}) <= 8 for plan in plans)
+    assert all(len({fault.kind for fault in plan.faults} - DRAWN_APART) <= 8 for plan in plans)
     for plan in plans:
         options_of(plan.settings)  # Raises if the settings are inconsistent.
         assert [fault.at_ns for fault in plan.faults] == sorted(fault.at_ns for fault in plan.faults)

@@ -1,0 +1,71 @@
+"""A machine on disk has each committed change once, and gives the same results however its state was recovered.
+
+A snapshot, which lets the log be compacted, covers only what the machine has synced. The version rises
+only when every member has the new one.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ....base.errors import StateMismatch
+from ....raft.core.entry import Entry
+from ....raft.core.events import Actions, Event, Persist, Role, SnapshotTaken
+from ....raft.core.invariants import Summary
+from ....runtime.embedding.envelope import decode_envelope, decode_result, decode_version
+from ...sim.on_disk.rows import Row
+from ..observed import ObservedNode
+from ..property import Property
+
+
+class MachineOnDisk(Property):
+    name = "machine on disk"
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        if (driver := node.node.driver) is None:
+            return
+        self._compare(node, _up_to(driver.store.committed.rows, entries[-1].index), driver.model.rows)
+        for entry, result, wanted in driver.unchecked:
+            if result != wanted and not _is_dispensable(node, entry, result, wanted):
+                raise self.broken(f"{node} answers {entry} with {result!r}, and not with {wanted!r}")
+        driver.unchecked.clear()
+
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
+        if (driver := node.node.driver) and isinstance(event, SnapshotTaken) and not event.whole:
+            covered, synced = len(_up_to(driver.model.rows, event.snapshot.last_index)), driver.store.synced_rows
+            if synced < covered:
+                raise self.broken(f"the snapshot of {node} relies on {covered} rows, but only {synced} are synced")
+
+    def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
+        # Before its first command, a cluster does not wait for the members that it has never met.
+        if node.raft.role is Role.LEADER and node.node.driver and node.node.driver.commands_applied:
+            version = max((decode_version(entry.data) or 1 for entry in write.entries), default=1)
+            for member in map(self.ledger.nodes.get, before.configuration.members):
+                if member and member.node.driver and member.node.driver.program.version < version:
+                    raise self.broken(f"{node} raises the version to {version}, which {member} lacks")
+
+    def ended(self, node: ObservedNode, why: str) -> None:
+        if StateMismatch.code in why:
+            raise self.broken(f"{node} refuses its own files: {why}")
+
+    def finished(self) -> None:
+        for node in self.ledger.members():
+            if driver := node.node.driver:
+                self._compare(node, driver.store.committed.rows, driver.model.rows)
+
+    def _compare(self, node: ObservedNode, held: list[Row], wanted: list[Row]) -> None:
+        if held != wanted:
+            odd = sorted(row for row in {*held, *wanted} if held.count(row) != wanted.count(row))
+            raise self.broken(f"{node} has {len(held)} rows, and the log gives {len(wanted)}; they differ in {odd}")
+
+
+def _up_to(rows: list[Row], index: int) -> list[Row]:
+    return [row for row in rows if row[0] <= index]
+
+
+def _is_dispensable(node: ObservedNode, entry: Entry, result: bytes, wanted: bytes) -> bool:
+    """Without an id, only the process that appended an entry can be asked for the value that ``apply`` returned."""
+    envelope = decode_envelope(entry.data)
+    if (envelope and envelope.operation_id) or entry.index > node.node.recovered_index:
+        return False
+    return decode_result(result) == decode_result(wanted)._replace(result=b"")

@@ -1,0 +1,69 @@
+"""Bugs that show only with a state machine that is slow to load, or that is on disk."""
+
+from __future__ import annotations
+
+from ....raft.core import install_snapshot, snapshot
+from ....runtime.embedding.disk.state import DiskState
+from ....runtime.machine_versions import MachineVersions
+from .mutant import mutants_of
+
+_mutant = mutants_of("machines")
+
+MUTANTS = (
+    _mutant(
+        "a slow load starts again once its snapshot is deleted",
+        install_snapshot.chunk_unavailable,
+        "has_sent_last_chunk(state, progress.sending)",
+        "False",
+    ),
+    _mutant(
+        "no log is kept for a member that is silent while it loads",
+        snapshot._keep_for_followers,
+        "LOAD_TIMEOUTS_MAX",
+        "1",
+    ),
+    _mutant(
+        "the log is kept for a slow member without limit", snapshot._keep_for_followers, "state.log_growth <", "0 <"
+    ),
+    _mutant("a machine is not synced before the log is compacted", DiskState.capture, "self._machine.sync()", "pass"),
+    _mutant(
+        "a replay applies commands again",
+        DiskState.open,
+        "self.stored = newest.position",
+        "self.stored = min(newest.position, snapshot_position)",
+    ),
+    _mutant("results are not taken from bookmarks", DiskState.open, "self._replayed |= newest.results", "pass"),
+    _mutant(
+        "bookmarks are deleted before a snapshot covers them", DiskState._commit, "snapshot_index + 1", "position.index"
+    ),
+    _mutant(
+        "a snapshot is sent without the machine's files",
+        install_snapshot.send_snapshot,
+        "if state.snapshot_is_whole:",
+        "if True:",
+    ),
+    _mutant(
+        "a machine goes on from an outdated file",
+        DiskState.adopt,
+        "if not whole:",
+        "if not whole:\n        return True",
+    ),
+    _mutant(
+        "a member that has lost its file does not ask for it",
+        install_snapshot.ask_for_state,
+        "if is_due and",
+        "if False and",
+    ),
+    _mutant(
+        "subscribers get rejected commands",
+        DiskState.was_applied,
+        "self._was_tracked_as_applied(index)",
+        "ProposalApplier.was_applied(self, index, envelope)",
+    ),
+    _mutant(
+        "the version rises before every member has it",
+        MachineVersions._common_version,
+        "lowest = min(",
+        "lowest = max(",
+    ),
+)

@@ -1,0 +1,99 @@
+"""The real driver of a machine on disk, adapted to the simulated clients and checkers.
+
+The files can be ahead of the applied index, or behind it. So each node also has a model that stays at that index. The
+usual properties compare the model with the committed log, and ``MachineOnDisk`` compares the files with the model.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from ....api.method import Request, method, serves
+from ....base.principal import READ
+from ....base.replies import Reply
+from ....raft.core.entry import Entry
+from ....raft.reports import Consistency, Read
+from ....runtime.embedding.disk.driver import DiskDriver
+from ....runtime.embedding.disk.reads import Answer
+from ....runtime.embedding.disk.state import DiskState
+from ....runtime.embedding.envelope import decode_result
+from ..application import FOR_REGISTERS, TEXT
+from ..registers import Register
+from .model import DiskModel
+from .rows import enveloped
+from .store import Store, Stored, newest_content
+
+if TYPE_CHECKING:
+    from ..node import SimNode
+
+
+@method("registers.view", READ)
+class ViewRegister(Request[Register]):
+    """A read that takes the way of ``Node.read_with_index``."""
+
+    key: str
+    consistency: Consistency
+
+
+@dataclass
+class _Query:
+    function: Callable[..., Any]
+    answer: asyncio.Future[Answer]
+    with_index: bool = True
+
+
+class _State(DiskState[str, str]):
+    def check_proposal(self, data: bytes) -> bytes:
+        return data if data.startswith(FOR_REGISTERS) else super().check_proposal(data)
+
+    def apply(self, entry: Entry) -> bytes:
+        return super().apply(enveloped(entry))
+
+
+class SimDriver(DiskDriver):
+    def __init__(self, node: SimNode, model: DiskModel, version: int) -> None:
+        self._node = node
+        self.model = model
+        self.store = Store(node.host.disk, version)
+        self.unchecked: list[tuple[Entry, bytes, bytes]] = []
+        """Applied entries, each with its result and with that of the model."""
+        super().__init__(_State(self.store, TEXT, TEXT))
+
+    def apply(self, entry: Entry) -> bytes:
+        result = super().apply(entry)
+        self.unchecked.append((entry, result, self.model.apply(entry)))
+        own = decode_result(result).result if entry.data.startswith(FOR_REGISTERS) else b""
+        return own and TEXT.decode(own).encode()
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Only checkers call this."""
+        return self.model.snapshot()
+
+    def prepare(self, chunks: Iterable[bytes]) -> Any:
+        chunks = list(chunks)
+        return super().prepare(chunks), self.model.prepare(chunks)
+
+    def adopt(self, prepared: Any) -> None:
+        own, (head, ids, rows) = prepared
+        super().adopt(own)
+        if head and not head.disk.whole:
+            stored = Stored(newest_content(self._node.host.disk))
+            rows = [row for row in stored.rows if row[0] <= head.disk.position.index]
+        self.model.adopt((head, ids, rows))
+
+    @serves(ViewRegister)
+    def view(self, request: ViewRegister, reply: Reply[Register]) -> None:
+        def answered(answer: asyncio.Future[Answer]) -> None:
+            value, index, error = answer.result()
+            reply(Register(value, read=Read(request.consistency, index, None)), error)
+
+        def confirmed(_: None, error: BaseException | None) -> None:
+            if error is not None:
+                reply(None, error)
+
+        query = _Query(lambda values: values.get(request.key), self._node.process.loop.create_future())
+        query.answer.add_done_callback(answered)
+        self._node.service.reads.read(lambda: self.reads.ask(query), confirmed, request.consistency)

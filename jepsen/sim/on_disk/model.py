@@ -1,0 +1,67 @@
+"""What a machine on disk has to equal: the same application in memory, which needs neither batches nor bookmarks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any
+
+from ....base.errors import ProposalRejected
+from ....raft.core.entry import Entry
+from ....runtime.embedding.applying import Executed, ProposalApplier
+from ....runtime.embedding.envelope import Envelope, Status
+from ....runtime.embedding.snapshot_head import DiskHead, Position, read_head, write_head
+from ..application import FOR_REGISTERS, TEXT
+from ..registers import Registers
+from .rows import Row, Rows, decode_rows, encode_rows, enveloped
+
+ANY_VERSION = 1000
+
+
+class _Rejecting(ProposalApplier[str, str]):
+    _passed_on = (ProposalRejected,)
+
+    def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
+        try:
+            return super()._apply(entry, envelope)
+        except ProposalRejected as error:
+            return Status.REJECTED, b"", error.message
+
+
+class DiskModel(Registers):
+    """A world with this application runs its nodes' machines on disk. It reads and writes their whole snapshots."""
+
+    def __init__(self) -> None:
+        self._state = Rows(ANY_VERSION)
+        self.values = self._state.registers.values
+        self.embedded = _Rejecting(self._state, TEXT, TEXT)  # type: ignore[arg-type]  # It is only applied to.
+
+    @property
+    def rows(self) -> list[Row]:
+        return list(self._state.rows)
+
+    @property
+    def commands(self) -> list[tuple[int, str]]:
+        """What subscribers get."""
+        return [(index, text) for index, _, text in self.rows if not text.encode().startswith(FOR_REGISTERS)]
+
+    def apply(self, entry: Entry) -> bytes:
+        return self.embedded.apply(enveloped(entry))
+
+    def state_digest(self) -> bytes:
+        return self.embedded.state_digest()
+
+    def snapshot(self) -> Iterable[bytes]:
+        own = self.embedded
+        head = write_head(own.applied, own.ids, own.version, DiskHead(Position(), True, 0, []))
+        return chain(head, encode_rows(self.rows))
+
+    def prepare(self, chunks: Iterable[bytes]) -> Any:
+        reading = iter(chunks)
+        return *read_head(reading, self.embedded.program, on_disk=True), decode_rows(reading)
+
+    def adopt(self, prepared: Any) -> None:
+        head, self.embedded.ids, rows = prepared
+        self.embedded.applied, self.embedded.version = (head.applied, head.version) if head else (0, 1)
+        self._state.replace(rows)
+        self.values = self._state.registers.values
