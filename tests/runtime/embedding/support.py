@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from fencepost import Effect, EffectContext, Outbox, Permanent, Retry, Retryable
+from fencepost.storage.directory.identity import make_root, take_lock
+from fencepost.storage.disk import RealDisk
 from fencepost.testing import Cluster
 
 from ..elections import CALM_S, electing
@@ -87,6 +89,11 @@ def mailing(post: Post, **options: Any) -> tuple[Outbox, Effect[Mail, Sent]]:
         return post.send(context, mail)
 
     return outbox, send
+
+
+def hold_directory(settings):
+    make_root(RealDisk(), settings.data_dir)
+    return take_lock(RealDisk(), settings.data_dir).release
 
 
 def counting(folder: Path, nodes: int = 1, **options: Any) -> Cluster[Counters]:

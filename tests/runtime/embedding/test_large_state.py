@@ -11,8 +11,8 @@ import pytest
 from fencepost import Node, SnapshotFailed, StorageError, TransportError
 from fencepost.testing import Cluster, simulate
 
-from .support import Add, Counters, counting
-from .test_start_and_close import hold_directory
+from .disk.support import pass_time
+from .support import Add, Counters, counting, hold_directory
 
 pytestmark = pytest.mark.slow
 
@@ -185,7 +185,7 @@ def test_a_large_state_is_written_again_only_after_the_log_has_grown_by_half_of_
             async def newest_after(commands, size):
                 for _ in range(commands):
                     await cluster.nodes["n1"].propose(Add("a" * size, 1))
-                await asyncio.sleep(2)  # The time is virtual.
+                await pass_time(2)
                 return cluster.nodes["n1"]._started.server.raft.snapshot.last_index
 
             first = await newest_after(5, 1)

@@ -8,18 +8,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import ConfigurationError, Node, Outbox, StorageError
-from fencepost.storage.directory.identity import make_root, take_lock
-from fencepost.storage.disk import RealDisk
 from tests.waiting import eventually_async
 
-from .support import Add, Counters, counting
+from .support import Add, Counters, counting, hold_directory
 
 pytestmark = pytest.mark.slow
-
-
-def hold_directory(settings):
-    make_root(RealDisk(), settings.data_dir)
-    return take_lock(RealDisk(), settings.data_dir).release
 
 
 def hold_port(settings):
