@@ -9,6 +9,7 @@
 #   make endure    the long tests, with real processes, servers and disks
 #   make outbox    100,000 commands and transactions, and 20 releases, under faults; build/outbox.json
 #   make judge     a shop on real processes under faults, judged from outside; see ARGS=--help
+#   make store     a store on SQLite in five processes, under faults and an upgrade; see ARGS=--help
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
@@ -28,7 +29,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox judge soak bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge store soak bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -74,6 +75,10 @@ outbox: $(VENV)/dev.stamp
 
 judge: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.judge $(ARGS)
+	@$(TOOK)
+
+store: $(VENV)/dev.stamp
+	$(PY) -m fencepost.jepsen.rigs.store $(ARGS)
 	@$(TOOK)
 
 soak: $(VENV)/dev.stamp

@@ -56,3 +56,17 @@ SKIPS_LOWER_IDS = _IN_RELAY.format(
 
 # The relay deletes rows before their commands are committed.
 DELETES_BEFORE_COMMIT = _IN_RELAY.format("await self._table.settle(rows, [])")
+
+DISK_FORGETS_IDS = """
+from fencepost.runtime.embedding.disk.state import DiskState
+def adopt(self, head, ids, *rest, true=DiskState.adopt):
+    return true(self, head, type(ids)(), *rest)
+DiskState.adopt = adopt
+"""
+"""A machine on disk goes on from a snapshot without its ids, so a repeated command is applied again."""
+
+DISK_NEVER_INSTALLS = """
+from fencepost import SqliteMachine
+SqliteMachine.restore = lambda self, chunks, index, bookmark: list(chunks)
+"""
+"""A store on SQLite reads a snapshot, but keeps its old state."""

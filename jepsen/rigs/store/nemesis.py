@@ -1,0 +1,127 @@
+"""Faults for the processes of any embedding program, and a rolling upgrade.
+
+A fault lasts for a number of commands, not for a time, and counts only once its effect was seen. So a slow machine
+makes a run longer, but not weaker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shutil
+from collections import Counter
+from collections.abc import Callable
+
+from ....base.errors import CheckFailed
+from ...cluster.local import until
+from ...cluster.network import LocalNetwork
+from .programs import SNAPSHOT_ENTRIES, WITHIN_S, Programs
+
+
+class Nemesis:
+    """``answered()`` is the number of commands that the workload has had answered. ``note`` gets a line per fault."""
+
+    def __init__(
+        self,
+        programs: Programs,
+        network: LocalNetwork,
+        seed: int,
+        answered: Callable[[], int],
+        note: Callable[[str], None],
+    ) -> None:
+        self.counts: Counter[str] = Counter()
+        self.faults = {
+            "kill": self._kill,
+            "kill_all": self._kill_all,
+            "freeze": self._freeze,
+            "partition": self._partition,
+            "lose_state": self._lose_state,
+        }
+        self._programs, self._network, self._answered, self._note = programs, network, answered, note
+        self._chance = random.Random(f"faults {seed}")
+
+    def plan(self, rounds: int) -> list[str]:
+        """Every fault once a round, in random order. The upgrades of the nodes are spread over the middle third."""
+        steps = [name for _ in range(rounds) for name in self._chance.sample(list(self.faults), len(self.faults))]
+        third = len(steps) // 3
+        for _ in self._programs.nodes:
+            steps.insert(self._chance.randint(third, len(steps) - third), "upgrade")
+        return steps
+
+    async def run(self, steps: list[str]) -> None:
+        """Leaves all nodes running. Raises :class:`CheckFailed` if a fault has no effect or the cluster gets stuck."""
+        await self._progress()
+        for name in steps:
+            if name == "upgrade":
+                await self._upgrade()
+            else:
+                victims = list(self._programs.nodes) if name == "kill_all" else await self._minority(name)
+                self._note(f"{name} {' '.join(victims)}")
+                await self.faults[name](victims)
+            self.counts[name] += 1
+            # The next step may find nodes that are still catching up.
+            await self._progress(self._chance.randint(1, SNAPSHOT_ENTRIES))
+        await self._progress()
+
+    async def _minority(self, fault: str) -> list[str]:
+        """One or two nodes. The leader is among them the first time, and then every other time."""
+        leader = (await self._programs.leader(within_s=WITHIN_S))["node_id"]
+        followers = self._chance.sample([node for node in self._programs.nodes if node != leader], 2)
+        return (followers if self.counts[fault] % 2 else [leader, *followers])[: self._chance.randint(1, 2)]
+
+    async def _progress(self, commands: int = 3 * SNAPSHOT_ENTRIES) -> None:
+        wanted = self._answered() + commands
+
+        async def reached() -> bool:
+            return self._answered() >= wanted
+
+        await until(reached, within_s=WITHIN_S, what=f"{commands} more commands")
+
+    async def _go_on_without(self, victims: list[str]) -> None:
+        await self._programs.leader(within_s=WITHIN_S, besides=victims)
+        await self._progress()
+        leader = await self._programs.leader(within_s=WITHIN_S, besides=victims)
+        for status in await asyncio.gather(*map(self._programs.status, victims)):
+            if status is not None and status["commit_index"] > leader["commit_index"] - SNAPSHOT_ENTRIES:
+                raise CheckFailed(f"the fault had no effect: {status['node_id']} has kept up with the leader")
+
+    async def _kill(self, victims: list[str]) -> None:
+        self._programs.kill(*victims)
+        await self._go_on_without(victims)
+        await self._programs.launch(*victims)
+
+    async def _kill_all(self, victims: list[str]) -> None:
+        self._programs.kill(*victims)
+        await self._programs.launch(*victims)
+
+    async def _freeze(self, victims: list[str]) -> None:
+        self._programs.freeze(*victims)
+        await self._go_on_without(victims)
+        self._programs.thaw(*victims)
+
+    async def _partition(self, victims: list[str]) -> None:
+        for node in victims:
+            self._network.isolate(node, outbound=self._chance.random() < 0.7)
+        await self._go_on_without(victims)
+        self._network.heal()
+
+    async def _lose_state(self, victims: list[str]) -> None:
+        """Delete the machine's files, but not the log. Ends when the nodes have their state again."""
+        programs = self._programs
+        programs.kill(*victims)
+        for node in victims:
+            shutil.rmtree(programs.state_folder(node))
+        await programs.launch(*victims)
+        if self._chance.random() < 0.5:  # Kill a node again at about the time when it fetches or installs the state.
+            await asyncio.sleep(self._chance.uniform(0, 0.7))
+            await self._kill_all(victims[:1])
+        index = (await programs.leader(within_s=WITHIN_S))["commit_index"]
+        await programs.caught_up(index + 1, *victims, within_s=WITHIN_S)
+
+    async def _upgrade(self) -> None:
+        releases = self._programs.releases
+        node = self._chance.choice([node for node in releases if releases[node] == min(releases.values())])
+        self._note(f"upgrade {node}")
+        await self._programs.stop_cleanly(node)
+        releases[node] += 1
+        await self._programs.launch(node)

@@ -1,0 +1,43 @@
+"""What must hold after a run of the store. Each function yields a sentence for each violation."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from .programs import NODES
+
+Contents = Mapping[str, list[tuple[Any, ...]]]
+"""The rows of each table of a file."""
+
+EACH_AT_LEAST = 10
+"""How many operations of each kind, and on each node, a run needs."""
+
+
+def check_state(
+    files: Mapping[str, Contents], applied: Sequence[Mapping[str, int]], migrated_at: set[int]
+) -> Iterator[str]:
+    """``applied`` has the answer to each change that was not rejected. ``migrated_at`` is from the nodes' logs."""
+    first, contents = next(iter(files.items()))
+    for node, other in files.items():
+        if tables := [table for table in contents if other[table] != contents[table]]:
+            yield f"{first} and {node} differ in {', '.join(tables)}"
+    if (counted := contents["counter"][0][0]) != len(applied):
+        yield f"the counter is {counted} after {len(applied)} changes"
+    ordered = sorted(applied, key=lambda answer: answer["index"])
+    if [answer["count"] for answer in ordered] != list(range(1, len(applied) + 1)):
+        yield "the answers do not count the changes one by one"
+    stored = [index for index, _, value in contents["journal"] if value is None]
+    if len(stored) != 1 or set(stored) != migrated_at:
+        yield f"the migration ran at {sorted(migrated_at)}, and the file records {stored}"
+    elif {(answer["index"] > stored[0], answer["version"]) for answer in applied} != {(False, 1), (True, 2)}:
+        yield f"the answers do not change from version 1 to 2 at index {stored[0]}"
+
+
+def check_coverage(counts: Counter[str]) -> Iterator[str]:
+    kinds = ["writes", "swaps", "failed swaps", "repeats", "retries"]
+    kinds += [f"{kind} on {node}" for kind in ("reads", "changes") for node in NODES]
+    for kind, least in (dict.fromkeys(kinds, EACH_AT_LEAST) | {"whole snapshots": 1}).items():
+        if counts[kind] < least:
+            yield f"the run shows too little: {counts[kind]} {kind}"

@@ -1,0 +1,49 @@
+"""The part of a program that the rig talks to: its arguments, its log, and one JSON request for each connection."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from fencepost import FencepostError, Node
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--config", type=Path, required=True)
+    parser.add_argument("--state", type=Path, required=True, help="the folder for the machine's files")
+    parser.add_argument("--port", type=int, required=True)
+    parser.add_argument("--release", type=int, required=True)
+    return parser.parse_known_args()[0]  # The cluster also passes the words "node start".
+
+
+async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitable[Any]]) -> None:
+    """Run the node and answer requests until SIGTERM. Raises the error that stops the node."""
+    steps = structlog.processors
+    structlog.configure([steps.add_log_level, steps.TimeStamper("iso"), steps.format_exc_info, steps.JSONRenderer()])
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError):
+            request = json.loads(await reader.readuntil())
+            try:
+                response = {"result": await answer(request)}
+            except Exception as error:  # The client judges every error. A cancellation is not caught here.
+                code = error.code if isinstance(error, FencepostError) else type(error).__name__
+                response = {"error": code, "message": str(error)}
+            writer.write(json.dumps(response).encode() + b"\n")
+
+    terminated = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
+    async with node:
+        with closing(await asyncio.start_server(respond, "127.0.0.1", port)):
+            ends = [asyncio.ensure_future(node.stopped()), asyncio.ensure_future(terminated.wait())]
+            done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.gather(*done)

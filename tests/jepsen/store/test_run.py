@@ -1,0 +1,36 @@
+"""Short runs of the store on five real processes."""
+
+import pytest
+
+from fencepost.base.errors import CheckFailed
+from fencepost.jepsen.cluster.network import LocalNetwork
+from fencepost.jepsen.rigs.cluster.preludes import DISK_FORGETS_IDS, DISK_NEVER_INSTALLS
+from fencepost.jepsen.rigs.store.run import run, run_control
+
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
+
+
+def test_store_survives_each_fault_and_an_upgrade(tmp_path):
+    outcome = run(tmp_path, seed=1, rounds=1, note=print)
+    assert (outcome.history, outcome.violations) == ("ok", [])
+    faults = {"kill": 1, "kill_all": 1, "freeze": 1, "partition": 1, "lose_state": 1, "upgrade": 5}
+    assert faults.items() <= outcome.counts.items()
+
+
+def test_stale_reads_are_rejected(tmp_path):
+    assert run_control(tmp_path, seed=1, note=print).history == "illegal"
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize("prelude", [DISK_FORGETS_IDS, DISK_NEVER_INSTALLS], ids=["ids", "installs"])
+def test_planted_fault_is_caught(tmp_path, prelude):
+    with pytest.raises(CheckFailed, match=r"and later with|ended by itself|no such table"):
+        run(tmp_path, seed=1, rounds=2, note=print, prelude=prelude)
+
+
+@pytest.mark.endure
+def test_fault_without_effect_fails_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(LocalNetwork, "isolate", lambda *_, **__: None)
+    monkeypatch.setattr("fencepost.jepsen.rigs.store.nemesis.WITHIN_S", 20)
+    with pytest.raises(CheckFailed, match=r"a leader: not within|had no effect"):
+        run_control(tmp_path, seed=1, note=print)
