@@ -239,12 +239,15 @@ class Properties(Observer):
         node.remember(state_of(raft))
         node.settled = is_settled(raft) and node.restoring is None
 
-    def _judge(self, node: ObservedNode, event: Event, actions: Actions) -> None:
-        raft, before = node.raft, node.before()
+    def _note_restore(self, node: ObservedNode) -> None:
         if node.restoring is not None:
             snapshot, node.restoring = node.restoring, None
             self._notify("restored", node, snapshot)
             node.applied = snapshot.last_index
+
+    def _judge(self, node: ObservedNode, event: Event, actions: Actions) -> None:
+        raft, before = node.raft, node.before()
+        self._note_restore(node)
         if type(event) is Receive:
             note_contact(node, event)
         for write in actions.persist:
@@ -312,6 +315,10 @@ class Properties(Observer):
         ):
             return
         self._notify("said", node, to, message)
+
+    def on_applying(self, node: SimNode) -> None:
+        # A node that had lost only its state goes on from the snapshot without another step of its core.
+        self._note_restore(self._nodes[node.name])
 
     def on_applied(self, node: SimNode, entries: list[Entry], results: list[Any]) -> None:
         seen = self._nodes[node.name]

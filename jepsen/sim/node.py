@@ -241,8 +241,9 @@ class SimApplier(Applier):
         self._node = node
 
     def apply(self, entries: list[Entry]) -> list[Any]:
-        results = super().apply(entries)
         world = self._world
+        world.hooks.call(world.hooks.on_applying, self._node)
+        results = super().apply(entries)
         contents = crc32(b"".join([entry.data for entry in entries]))
         world.trace.mix(world.agenda.now_ns, self._node.host.number, -2, entries[-1].index, contents)
         world.hooks.call(world.hooks.on_applied, self._node, entries, results)

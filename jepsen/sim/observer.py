@@ -45,6 +45,9 @@ class Observer:
     def on_sync(self, node: SimNode, sequence: int) -> None:
         """Writes up to ``sequence`` are durable; the node has not been told yet."""
 
+    def on_applying(self, node: SimNode) -> None:
+        """The state machines are about to apply entries."""
+
     def on_applied(self, node: SimNode, entries: list[Entry], results: list[Any]) -> None:
         """The state machines have applied these entries."""
 
@@ -79,6 +82,7 @@ class Hooks:
         self.on_sent: list[Callable[[str, str, Message], None]] = []
         self.on_delivered: list[Callable[[str, str, Message], None]] = []
         self.on_sync: list[Callable[[SimNode, int], None]] = []
+        self.on_applying: list[Callable[[SimNode], None]] = []
         self.on_applied: list[Callable[[SimNode, list[Entry], list[Any]], None]] = []
         self.on_effect: list[Callable[[str, str, FencingToken], None]] = []
         self.on_resource: list[Callable[[ResourceCall], None]] = []
