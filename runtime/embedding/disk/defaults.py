@@ -14,16 +14,16 @@ S = TypeVar("S", StorageConfiguration, SnapshotsConfiguration)
 
 
 def with_short_log(configuration: NodeConfiguration) -> NodeConfiguration:
-    """Lower the settings that have their default values. The retained entries stay: they spare a follower a copy."""
+    """Change the settings that have their default values. The retained entries stay: they spare a follower a copy."""
     return replace(
         configuration,
-        storage=_lowered(configuration.storage, segment_bytes=8 << 20, window=10_000, window_payload_bytes=8 << 20),
-        snapshots=_lowered(configuration.snapshots, entries=20_000, payload_bytes=16 << 20),
+        storage=_defaulting(configuration.storage, segment_bytes=8 << 20, window=10_000, window_payload_bytes=8 << 20),
+        snapshots=_defaulting(configuration.snapshots, entries=20_000, payload_bytes=16 << 20, chunk_bytes=1 << 20),
     )
 
 
-def _lowered(section: S, **values: int) -> S:
+def _defaulting(section: S, **values: int) -> S:
     usual = type(section)()
     return replace(
-        section, **{name: low for name, low in values.items() if getattr(section, name) == getattr(usual, name)}
+        section, **{name: new for name, new in values.items() if getattr(section, name) == getattr(usual, name)}
     )
