@@ -23,7 +23,7 @@ LOCK_WAIT_S = 5.0
 CHECKED_CHARACTERS_MAX = 1 << 18
 """The total length of the statements that a connection remembers as checked."""
 
-_ROW_VERBS = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
+ROW_VERBS = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
 _Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
 
@@ -97,9 +97,11 @@ class Connection(sqlite3.Connection):
     def take_back(self) -> None:
         """End the loan. A cursor with unread rows would block a commit, or show its old state to the next view."""
         self.is_lent = False
-        while self._cursors:
-            if (cursor := self._cursors.pop()()) is not None:
-                cursor.close()
+        if self._cursors:
+            for reference in self._cursors.copy():  # A garbage collection on another thread may remove some.
+                if (cursor := reference()) is not None:
+                    cursor.close()
+            self._cursors.clear()
 
     def dispose(self) -> None:
         self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
@@ -125,7 +127,7 @@ class Connection(sqlite3.Connection):
         cursor.sql = sql
         self._cursors.add(weakref.ref(cursor, self._cursors.discard))
         try:
-            if sql in self._checked or (verb := self._check(sql)) in _ROW_VERBS:
+            if sql in self._checked or (verb := self._check(sql)) in ROW_VERBS:
                 method(cursor, sql, parameters)
             else:
                 self._run_other(verb, lambda: method(cursor, sql, parameters))
@@ -134,7 +136,7 @@ class Connection(sqlite3.Connection):
         return cursor
 
     def _check(self, sql: str) -> str:
-        if (verb := checked_verb(sql)) in _ROW_VERBS:
+        if (verb := checked_verb(sql)) in ROW_VERBS:
             self._checked.add(sql)
             self._checked_characters += len(sql)
             if self._checked_characters > CHECKED_CHARACTERS_MAX:

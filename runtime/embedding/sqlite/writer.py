@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from .connection import OWN_PREFIX, Connection
+from .connection import OWN_PREFIX, ROW_VERBS, Connection
 from .failures import storage_failure
 from .functions import Functions
-from .statements import refused
+from .statements import checked_verb, refused
 
 T = TypeVar("T")
 
@@ -58,9 +58,6 @@ class Writer(Connection):
             raise
 
     def dispose(self) -> None:
-        # While any cursor is alive, SQLite only marks the connection as closed, and an open batch keeps its lock.
-        with suppress(sqlite3.Error):
-            sqlite3.Connection.rollback(self)
         self._functions.close()
         super().dispose()
 
@@ -103,7 +100,8 @@ class Writer(Connection):
     def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
         if isinstance(error, sqlite3.OperationalError):
             # A statement that does not compile is a fault of this node's program or library, and may work on others.
-            return str(error) == "too many SQL variables" or self.compiles(sql)
+            # That also holds for a change of the schema, which looks for a module only when it runs.
+            return checked_verb(sql) in ROW_VERBS and (str(error) == "too many SQL variables" or self.compiles(sql))
         return isinstance(error, OverflowError | UnicodeError) or str(error).startswith("Error binding parameter")
 
     def _run_other(self, verb: str, run: Callable[[], object]) -> None:

@@ -90,7 +90,7 @@ async def use_machines() -> None:
     assert_type((await in_memory.propose(Order(1))).result, int)
     assert_type((await on_disk.propose(Order(1))).result, str)
     assert_type(await in_memory.read(lambda: 1), int)
-    assert_type(await on_disk.read(lambda db: str(db.total_changes)), str)
+    assert_type(await on_disk.read(lambda db: str(db.execute("SELECT 1").fetchone())), str)
     assert_type(await on_disk.snapshot(), int)
     await in_memory.propose(1)  # type: ignore[arg-type]
     await on_disk.propose(1)  # type: ignore[arg-type]

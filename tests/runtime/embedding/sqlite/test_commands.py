@@ -55,6 +55,7 @@ def use_with(db):
 
 REJECTED = [
     (reject, "no funds"),
+    (lambda db: reject(db.executescript("ALTER TABLE t RENAME TO u; DROP TABLE counted; CREATE TABLE x (k)")), "funds"),
     ("INSERT OR FAIL INTO t VALUES (9, 0), (1, 0)", "UNIQUE"),
     ("INSERT INTO child VALUES (77)", "FOREIGN KEY"),
     ("INSERT INTO t VALUES ('text', 0)", "mismatch"),
@@ -118,7 +119,10 @@ def test_only_the_rejected_command_is_rolled_back(machine, command, message):
     assert column(machine) == [1, 3]
 
 
-@pytest.mark.parametrize("sql", ["SELECT newer_function()", "SELEC 1", "SELECT * FROM missing", "SELECT ?"])
+@pytest.mark.parametrize(
+    "sql",
+    ["SELECT newer_function()", "SELEC 1", "SELECT * FROM missing", "SELECT ?", "CREATE VIRTUAL TABLE x USING newer"],
+)
 def test_fault_of_the_program_is_not_a_rejection(machine, sql):
     with pytest.raises(sqlite3.Error):
         machine.apply(CONTEXT, sql)
