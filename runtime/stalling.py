@@ -6,6 +6,8 @@ error once its vote no longer helps: a majority has applied the command without 
 
 A stalled node still takes part in elections, because it may have the longest log. As the leader it brings another
 voter's log up to date, and then hands over.
+
+A node that only lags (``Applier.lagging``) reports that too. It hands over only if it was elected with that backlog.
 """
 
 from __future__ import annotations
@@ -64,9 +66,9 @@ class StallWatch(LoopObserver):
         }
 
     def reports(self) -> dict[str, Stalled]:
-        """The members that are stalled, including this node."""
+        """The members that are stalled or lag, including this node."""
         loop, found = self._loop, {peer: report for peer, report in self._current().items() if report.reason}
-        if reason := loop.applier.stalled:
+        if reason := loop.applier.stalled or loop.applier.lagging:
             index = loop.applier.failure.index if loop.applier.failure else 0
             found[loop.raft.node_id] = Stalled(reason, index, index <= self._last_index_at_start, self._stopping)
         return found
@@ -83,7 +85,7 @@ class StallWatch(LoopObserver):
             _LOG.error("applying_stalled", applied_index=loop.applier.last_applied, reason=reason, exc_info=cause)
             self._appended_by_itself = failure is not None and 0 < loop.raft.term_start_index < failure.index
         self._logged = reason
-        if not reason:
+        if not (reason or loop.applier.lagging):
             return
         if failure is not None and failure.is_command and self._majority_has_applied(failure):
             loop.soon(partial(self._stop, failure))
@@ -97,7 +99,8 @@ class StallWatch(LoopObserver):
             own = self.reports()[loop.raft.node_id]
             for peer in filter(self._network.identities.machine_versions.get, self._peers()):
                 self._network.send(peer, own)
-        if loop.raft.role is Role.LEADER and now >= self._hand_over_at:
+        cannot_lead = reason or loop.applier.last_applied < loop.raft.term_start_index
+        if loop.raft.role is Role.LEADER and cannot_lead and now >= self._hand_over_at:
             self._hand_over(now)
 
     def _peers(self) -> list[str]:

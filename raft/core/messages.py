@@ -151,12 +151,12 @@ class StateDigest(NamedTuple):
 
 
 class Stalled(NamedTuple):
-    """The sender applies no entries. It repeats this while that lasts. Handled outside the core."""
+    """The sender applies no entries, or lags. It repeats this while that lasts. Handled outside the core."""
 
     reason: str
     """Empty in the answer of a node that is not stalled and has applied ``failed_index``."""
     failed_index: int
-    """The entry that its state machine failed on, or 0 if it waits for a state."""
+    """The entry that its state machine failed on, or 0 if it waits for a state or lags."""
     replayed: bool
     """Whether an earlier process of the sender had that entry, and so may have applied it."""
     stopping: bool

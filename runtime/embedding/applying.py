@@ -103,7 +103,7 @@ class ProposalApplier(Generic[C, R]):
             self._raise_version(entry, version)
             return b""
         envelope = decode_envelope(entry.data)
-        if envelope is None or entry.index in self._skipped:
+        if envelope is None or self._skips(entry):
             detail = "not proposed by an embedded node" if envelope is None else "listed in skip_entries"
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)
             return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
@@ -124,6 +124,9 @@ class ProposalApplier(Generic[C, R]):
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
         self.ids.remember(record, envelope.retention)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+
+    def _skips(self, entry: Entry) -> bool:
+        return entry.index in self._skipped
 
     def _raise_version(self, entry: Entry, version: int) -> None:
         try:

@@ -69,7 +69,11 @@ class Reads:
             try:
                 result, index, error = await asked.answer
             except TimeoutError:
-                why = "its query has not finished" if asked.is_confirmed else why
+                if asked.is_confirmed:
+                    raise NoLeader(
+                        f"a read was confirmed, but its query has not finished within {within_s:g} s",
+                        next_step="make this node's slow queries faster, or raise timeout_s",
+                    ) from None
                 break
             finally:
                 self._deadlines.remove(key)
@@ -82,7 +86,7 @@ class Reads:
             await self._node.watch.leadership_changed(within_s=min(READ_PAUSE_S, deadline - self._loop.time()))
             if deadline - self._loop.time() < 1e-6:  # A timer may fire early by the resolution of its clock.
                 break
-        stalled = self._node.server.applier.stalled
+        stalled = self._node.server.applier.stalled or self._node.server.applier.lagging
         raise NoLeader(
             f"no quorum confirmed a read within {within_s:g} s: {stalled or why}",
             next_step="read on another node" if stalled else 'retry, or use consistency="stale"',

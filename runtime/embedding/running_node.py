@@ -8,7 +8,7 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from ...base.errors import FencepostError, NotLeader, SnapshotFailed, TransportError
+from ...base.errors import DirectoryLocked, FencepostError, NotLeader, SnapshotFailed, TransportError
 from ...base.forks import reset_signals_in_children
 from ...raft.core.events import TakeSnapshot
 from ..config.extensions import Extensions
@@ -17,6 +17,7 @@ from ..connection import LocalConnection
 from ..node import Server
 from ..process.starting import Patience
 from .applying import ProposalApplier
+from .disk.state import DiskState
 from .reading import Reads
 from .submitting import Submissions
 from .watch import Watch
@@ -24,6 +25,8 @@ from .watch import Watch
 SNAPSHOT_POLL_S = 0.02
 
 _STARTED: weakref.WeakSet[Server] = weakref.WeakSet()
+_ON_DISK: weakref.WeakValueDictionary[str, DiskState[Any, Any]] = weakref.WeakValueDictionary()
+"""The latest machine on disk of each data directory. A long call can keep it open after its node has closed."""
 
 
 class RunningNode:
@@ -39,6 +42,12 @@ class RunningNode:
     ) -> RunningNode:
         """Open the data directory and read the log. Raises the same errors as :class:`Server`."""
         reset_signals_in_children()
+        directory = os.path.realpath(configuration.node.data_dir)  # noqa: ASYNC240 - as quick as opening it below
+        if (earlier := _ON_DISK.get(directory)) is not None and earlier.closing and earlier.is_open:
+            raise DirectoryLocked(
+                f"an earlier node of this process is still using {earlier.name}",
+                next_step="close that node and wait for its last command or query to end, or restart the process",
+            ) from BlockingIOError()  # With this cause, the start waits as it does for any lock.
         server = Server(configuration, extensions=extensions, loads_later=True)
         _STARTED.add(server)
         try:
@@ -46,6 +55,8 @@ class RunningNode:
         except BaseException:
             _STARTED.discard(server)
             raise
+        if isinstance(machine, DiskState):
+            _ON_DISK[directory] = machine
         return cls(server, machine, timeout_s)
 
     def __init__(self, server: Server, machine: ProposalApplier[Any, Any] | None, timeout_s: float) -> None:

@@ -153,6 +153,8 @@ class Applier:
         """What stalled the node, if that was an entry."""
         self.loading = ""
         """Says so while a background machine has yet to reach ``last_applied``, because it loads a snapshot."""
+        self.lagging = ""
+        """Says so while committed entries wait too long for a background machine."""
         self.point_entries = point_entries
         self._points: list[tuple[int, Digests]] = []
 

@@ -34,7 +34,7 @@ class Bookmark(NamedTuple):
     position: Position
     version: int
     results: dict[int, Executed]
-    """By log index, for the commands that have an id or were rejected."""
+    """By log index, for the commands that have an id, or were rejected or skipped."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -27,6 +27,7 @@ from ..dedupe import Ids
 from ..envelope import decode_version
 from ..snapshot_head import Head, Position, read_head
 from .bookmarks import Home
+from .lag import LagWatch
 from .reads import DiskReads
 from .state import Batch, DiskState
 from .trimming import Trimmer
@@ -76,6 +77,7 @@ class DiskDriver(LoopObserver):
         self.reads = DiskReads(self.state, loop, partial(make_runner, "queries"))
         self.opened: asyncio.Future[None] = loop.event_loop.create_future()
         loop.observe(self)
+        loop.observe(LagWatch(loop))
         loop.observe(Trimmer(self.state, loop))
         head = self._adopted[0]
         disk = head.disk if head else None

@@ -28,6 +28,7 @@ BATCH_RESULT_BYTES = 4 << 20
 """A batch ends once its results have this size."""
 _EMBEDDED = int(EntryKind.EMBEDDED)
 _WITHOUT_ID: Executed = (Status.APPLIED, b"", "")
+_SKIPPED: Executed = (Status.INVALID, b"", "")
 _REPLAY_DIGEST_VERSION = 0x81
 """Marks a digest that lacks the application's part, because its files are ahead. Only equal versions are compared."""
 
@@ -62,7 +63,7 @@ class DiskState(ProposalApplier[C, R]):
         self.bookmark_bytes = 0
         """The size of the bookmarks since the last capture."""
         self.closing = False
-        self._is_open = False
+        self.is_open = False
         self._replayed: dict[int, Executed] = {}
         self._batch: dict[int, Executed] = {}
         self._last: Entry | None = None
@@ -77,7 +78,7 @@ class DiskState(ProposalApplier[C, R]):
         self._home, reached, newest, has_gap = home, snapshot_position.index, None, False
         with self._naming("open"):
             stored = self._machine.open()
-            self._is_open = True
+            self.is_open = True
             for newest in map(decode_bookmark, stored):
                 if newest.position.index > reached:
                     has_gap |= newest.after > reached
@@ -136,9 +137,11 @@ class DiskState(ProposalApplier[C, R]):
 
     def close(self) -> None:
         with self._alone():
-            if self._is_open:
-                self._is_open = False
-                self._machine.close()
+            try:
+                if self.is_open:
+                    self._machine.close()
+            finally:
+                self.is_open = False
 
     # -- applying -----------------------------------------------------------------------------------
 
@@ -172,6 +175,17 @@ class DiskState(ProposalApplier[C, R]):
                 self.stored = position
             self.bookmark_bytes += len(bookmark)
 
+    def _skips(self, entry: Entry) -> bool:
+        """For an entry that the files have passed, their bookmark decides, because ``skip_entries`` may differ now."""
+        if entry.index <= self.stored.index:
+            skips = self._replayed.get(entry.index) == _SKIPPED
+        elif skips := entry.index in self._skipped:
+            self._batch[entry.index] = _SKIPPED
+        if skips:
+            self._last = entry
+            self._unapplied.append(entry.index)
+        return skips
+
     def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
         self._last = entry
         if entry.index <= self.stored.index:
@@ -197,7 +211,7 @@ class DiskState(ProposalApplier[C, R]):
         return super().state_digest() if self.stored == self.position else self._own_digest(_REPLAY_DIGEST_VERSION)
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
-        return index not in self._skipped and self._was_tracked_as_applied(index)
+        return self._was_tracked_as_applied(index)
 
     # -- capturing and reading ----------------------------------------------------------------------
 

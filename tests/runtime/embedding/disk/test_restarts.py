@@ -190,3 +190,18 @@ async def test_a_forced_recovery_goes_on_with_the_survivors_files(tmp_path):
         assert (await recovered.nodes["n1"].propose(1)).result == 11
         await recovered.nodes["n1"].add_member("n4", await recovered.start_new("n4"))
         assert await recovered.nodes["n4"].read(int) == 11
+
+
+@simulated
+async def test_a_skipped_command_stays_skipped_when_it_is_no_longer_listed():
+    async with accounts(1) as cluster:
+        index = (await cluster.nodes["n1"].propose(5, id="skipped")).index
+        await cluster.stop("n1")
+        del cluster.files["n1"]
+        cluster._options["skip_entries"] = [index]
+        await cluster.start()
+        await cluster.nodes["n1"].propose(1)
+        del cluster._options["skip_entries"]
+        await cluster.restart()
+        assert (await cluster.nodes["n1"].propose(5, id="skipped")).result == 6
+        assert (await anext(cluster.nodes["n1"].entries())).command == 1

@@ -62,3 +62,47 @@ async def test_a_batch_that_outlasts_its_node_is_not_committed(tmp_path):
     gate.set()
     await eventually_async(lambda: "close" in files.calls)
     assert files.calls == ["apply", "close"]
+
+
+def slow_down(node, seconds):
+    node._started.server.disk_machine._runner.duration_ns = lambda: seconds * SECOND
+
+
+@pytest.mark.parametrize("hanging", [["n1"], ["n2"], ["n1", "n2", "n3"]])
+@simulated
+async def test_a_machine_that_hangs_is_neither_ready_nor_healthy_until_it_has_caught_up(hanging):
+    async with accounts(3) as cluster:
+        await cluster.transfer_leadership("n1")
+        leader = cluster.nodes["n1"]
+        term, findings = (await leader.propose(1)).term, leader._started.server.health.findings
+        await pass_time(1)
+        for name in hanging:
+            slow_down(cluster.nodes[name], 6)
+        await asyncio.gather(leader.propose(1, timeout_s=1), pass_time(4), return_exceptions=True)
+        assert [name for name in cluster.names if not cluster.nodes[name].status.ready] == hanging
+        assert [each.message.split()[0] for each in findings()] == hanging
+        await pass_time(4)
+        assert all(node.status.ready for node in cluster.nodes.values())
+        assert (findings(), leader.status.term) == ([], term)
+
+
+@simulated
+async def test_a_node_that_is_elected_with_a_long_backlog_hands_over():
+    async with accounts(3) as cluster:
+        await cluster.transfer_leadership("n1")
+        slow_down(cluster.nodes["n2"], 60)
+        await cluster.nodes["n1"].propose(1)
+        await cluster.nodes["n1"].transfer_leadership("n2")
+        assert (await cluster.nodes["n1"].propose(1, id="a", timeout_s=10)).result == 2
+
+
+@simulated
+async def test_a_restart_waits_for_the_machine_that_outlasts_its_node():
+    async with accounts(1) as cluster:
+        await cluster.nodes["n1"].propose(1)
+        slow_down(cluster.nodes["n1"], 4)
+        with pytest.raises(OutcomeUnknown):
+            await cluster.nodes["n1"].propose(1, timeout_s=0.1)
+        await cluster.restart()
+        assert "close" in cluster.files["n1"].calls
+        assert await cluster.nodes["n1"].read(int) == 2

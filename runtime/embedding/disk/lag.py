@@ -1,0 +1,42 @@
+"""Notices a machine on disk that hangs or cannot keep up. Raft does not, because the node's loop still runs."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ....base.logs import get_logger
+from ....base.units import SECOND
+from ....raft.node.loop import RaftLoop
+from ....raft.node.observers import LoopObserver
+
+LAG_TIMEOUTS = 5
+"""A machine lags once a committed entry has waited for it for this many election timeouts."""
+
+_LOG = get_logger("fencepost.embedding")
+
+
+class LagWatch(LoopObserver):
+    """Sets ``Applier.lagging``."""
+
+    def __init__(self, loop: RaftLoop) -> None:
+        self._loop = loop
+        self._limit_ns = LAG_TIMEOUTS * loop.raft.options.election_timeout
+        self._deadlines: deque[tuple[int, int]] = deque()
+        """Each is a time, and the index that should be applied by then."""
+        self._look_at = self._due_index = 0
+
+    def before_turn_ends(self, now: int) -> None:
+        raft, applier = self._loop.raft, self._loop.applier
+        if now >= self._look_at:
+            self._look_at = now + raft.options.heartbeat_interval
+            self._deadlines.append((now + self._limit_ns, raft.apply_reported))
+            while self._deadlines[0][0] <= now:
+                _, self._due_index = self._deadlines.popleft()
+        if applier.last_applied >= self._due_index or applier.stalled:
+            applier.lagging = ""
+        elif not applier.lagging:
+            applier.lagging = (
+                f"its state machine is over {self._limit_ns / SECOND:g} s behind the log; "
+                "unless it is migrating or catching up, check its apply and its disk"
+            )
+            _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=applier.lagging)
