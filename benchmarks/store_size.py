@@ -3,8 +3,9 @@
     python -m benchmarks.store_size [--megabytes 10,2000] [--restarts 5] [--ids] [--json FILE]
 
 For each size, 64 callers fill three processes with default settings through the log, in rows of 4,000 bytes. A follower
-is then killed and started again, and timed from the start of its process to its first linearizable read. The files stay
-in the page cache. Then a fourth node is added as a voter while 64 callers write, and every node must have every put.
+is then killed and started again, and timed from the start of its process to its first linearizable read. The sizes take
+turns at that, and their files stay in the page cache. Then a fourth node is added as a voter while 64 callers write
+with ids, and every node must have every put.
 
 Memory is the highest peak of any process, and a turn is the most processor time that any loop took between two polls.
 Both cover all of these steps. The run needs Linux, and free space of seven times the largest size.
@@ -19,12 +20,13 @@ import sys
 import tempfile
 import time
 from asyncio.subprocess import PIPE, Process
+from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from benchmarks.embedded import ask
-from benchmarks.rounds import machine, spread
+from benchmarks.rounds import alternate, machine, spread
 from benchmarks.snapshots import peak_bytes
 from fencepost.jepsen.cluster.local import free_peer_addresses, until
 
@@ -36,6 +38,7 @@ class Nodes:
     def __init__(self, folder: Path) -> None:
         self.folder, self.addresses = folder, free_peer_addresses([*FOUNDERS, "n4"])
         self.running: dict[str, Process] = {}
+        self.first_term = self.puts = 0
         self.peaks_mb: list[float] = []
         self.turns_ms: list[float] = []
 
@@ -64,7 +67,8 @@ class Nodes:
             process.kill()
         await process.wait()
 
-    async def restart_s(self, name: str) -> float:
+    async def restart_s(self) -> float:
+        name = min(set(FOUNDERS) - {(await self.leader())[0]})
         await self.ask(name, "read")
         await self.note_peaks(name)
         await self.kill(name)
@@ -74,49 +78,56 @@ class Nodes:
             raise RuntimeError("the first read missed an acknowledged put")
         return time.perf_counter() - began
 
+    async def fill(self, megabytes: int, with_ids: bool) -> None:
+        for name in FOUNDERS:
+            await self.start(name)
+        leader, self.first_term = await self.leader()
+        self.puts = await self.ask(leader, "fill", megabytes * 10**6, with_ids)
 
-async def measure(nodes: Nodes, megabytes: int, restarts: int, with_ids: bool) -> dict[str, Any]:
-    for name in FOUNDERS:
-        await nodes.start(name)
-    leader, first_term = await nodes.leader()
-    puts = await nodes.ask(leader, "fill", megabytes * 10**6, with_ids)
-    leader, _ = await nodes.leader()
-    follower = next(name for name in FOUNDERS if name != leader)
-    restarts_s = [await nodes.restart_s(follower) for _ in range(restarts)]
-    await nodes.start("n4")
-    await nodes.ask("n4", "status")
-    joined = await nodes.ask(leader, "add", "n4", nodes.addresses["n4"])
-    for name in nodes.running:
-        if (found := await nodes.ask(name, "count")) != puts + joined["puts"]:
-            raise RuntimeError(f"{name} has {found} of {puts + joined['puts']} acknowledged puts")
-        await nodes.note_peaks(name)
-    figures = {"megabytes": megabytes, "restarts_s": restarts_s, "peaks_mb": nodes.peaks_mb, "turns_ms": nodes.turns_ms}
-    return figures | joined | {"elections": (await nodes.leader())[1] - first_term}
+    async def join(self) -> dict[str, Any]:
+        await self.start("n4")
+        await self.ask("n4", "status")
+        joined = await self.ask((await self.leader())[0], "add", "n4", self.addresses["n4"])
+        self.puts += joined["puts"]
+        for name in self.running:
+            if (found := await self.ask(name, "count")) != self.puts:
+                raise RuntimeError(f"{name} has {found} of {self.puts} acknowledged puts")
+            await self.note_peaks(name)
+        elections = (await self.leader())[1] - self.first_term
+        return joined | {"peaks_mb": self.peaks_mb, "turns_ms": self.turns_ms, "elections": elections}
+
+    async def close(self) -> None:
+        for name in list(self.running):
+            await self.kill(name)
 
 
 async def run(sizes: list[int], restarts: int, with_ids: bool) -> list[dict[str, Any]]:
+    async with AsyncExitStack() as stack:
+        clusters = {}
+        for megabytes in sizes:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fencepost-bench-"))
+            nodes = clusters[megabytes] = Nodes(Path(folder))
+            stack.push_async_callback(nodes.close)
+            await nodes.fill(megabytes, with_ids)
+        times = await alternate({size: nodes.restart_s for size, nodes in clusters.items()}, restarts)
+        return [
+            {"megabytes": size, "restarts_s": times[size], **await nodes.join()} for size, nodes in clusters.items()
+        ]
+
+
+def show(rows: list[dict[str, Any]]) -> None:
     print(machine())
-    rows = []
-    for megabytes in sizes:
-        with tempfile.TemporaryDirectory(prefix="fencepost-bench-") as folder:
-            nodes = Nodes(Path(folder))
-            try:
-                rows.append(row := await measure(nodes, megabytes, restarts, with_ids))
-            finally:
-                for name in list(nodes.running):
-                    await nodes.kill(name)
+    for row in rows:
         ratio = median(row["restarts_s"]) / median(rows[0]["restarts_s"])
         print(
-            f"{megabytes:,} MB\n"
+            f"{row['megabytes']:,} MB\n"
             f"  restart until the first read  {spread(row['restarts_s'], '.2f')} s, {ratio:.2f} x the first size\n"
             f"  peak memory                   {max(row['peaks_mb']):.0f} MB\n"
             f"  longest turn                  {max(row['turns_ms']):.0f} ms\n"
             f"  a fourth node joins in        {row['join_s']:.1f} s, beside {row['puts'] / row['join_s']:,.0f} puts a "
             f"second; the slowest took {row['slowest_put_s']:.2f} s\n"
-            f"  elections after the first     {row['elections']}",
-            flush=True,
+            f"  elections after the first     {row['elections']}"
         )
-    return rows
 
 
 def main() -> None:
@@ -127,6 +138,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
     rows = asyncio.run(run([int(size) for size in arguments.megabytes.split(",")], arguments.restarts, arguments.ids))
+    show(rows)
     if arguments.json:
         arguments.json.write_text(json.dumps({"machine": machine(), "rows": rows}, indent=2) + "\n")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import uuid
 from collections import deque
 from collections.abc import Iterable
-from itertools import islice
 
 import msgspec
 
@@ -44,23 +43,22 @@ class Ids:
 
     def __init__(self, records: Iterable[Remembered] = (), forgotten_ns: int = 0) -> None:
         """``forgotten_ns`` is the latest time at which an expired id was applied or created; 0 if none has expired."""
-        # The garbage collector skips a dict of such records, but would visit each item of a list or deque.
-        self._by_id = {record.operation_id: record for record in records}
-        self._next_to_expire: deque[Remembered] = deque()
-        self._result_bytes = sum([len(record.result) for record in self._by_id.values()])
+        self._order = deque(records)
+        self._by_id = {record.operation_id: record for record in self._order}
+        self._result_bytes = sum(len(record.result) for record in self._order)
         self.forgotten_ns = forgotten_ns
 
     def __len__(self) -> int:
-        return len(self._by_id)
+        return len(self._order)
 
     @property
     def last_index(self) -> int:
-        return next(reversed(self._by_id.values())).index if self._by_id else 0
+        return self._order[-1].index if self._order else 0
 
     @property
     def size_bytes(self) -> int:
         """Roughly the size of the records in a snapshot."""
-        return self._result_bytes + _RECORD_BYTES * len(self._by_id)
+        return self._result_bytes + _RECORD_BYTES * len(self._order)
 
     def find(self, operation_id: str) -> Remembered | None:
         return self._by_id.get(operation_id)
@@ -72,7 +70,7 @@ class Ids:
             return True
         # Records expire oldest first. So if an older record still exists, this entry's record cannot have expired, and
         # the entry was never applied.
-        return False if self._by_id and self._oldest().index < index else None
+        return False if self._order and self._order[0].index < index else None
 
     def is_expired(self, operation_id: str) -> bool:
         """Whether this unknown id may have been applied and then forgotten. Always False unless the id is a UUIDv7."""
@@ -84,27 +82,23 @@ class Ids:
     def remember(self, record: Remembered, retention: Retention) -> None:
         """Add a record, and drop older ones that exceed ``retention``."""
         self._by_id[record.operation_id] = record
+        self._order.append(record)
         self._result_bytes += len(record.result)
         oldest_ns = record.time_ns - retention.seconds * SECOND
-        while len(self._by_id) > 1 and (
-            len(self._by_id) > retention.ids
+        while len(self._order) > 1 and (
+            len(self._order) > retention.ids
             or self._result_bytes > retention.result_bytes
-            or self._oldest().time_ns < oldest_ns
+            or self._order[0].time_ns < oldest_ns
         ):
-            forgotten = self._by_id.pop(self._oldest().operation_id)
-            self._next_to_expire.popleft()
+            forgotten = self._order.popleft()
+            del self._by_id[forgotten.operation_id]
             self._result_bytes -= len(forgotten.result)
             created_ns = min(_created_ns(forgotten.operation_id) or 0, forgotten.time_ns + AHEAD_NS)
             self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, created_ns)
 
-    def _oldest(self) -> Remembered:
-        if not self._next_to_expire:  # A dict finds its first item only after all deleted ones, so take many at once.
-            self._next_to_expire.extend(islice(self._by_id.values(), 1 + len(self._by_id) // 64))
-        return self._next_to_expire[0]
-
     def records(self) -> list[Remembered]:
         """Return a copy of the records."""
-        return list(self._by_id.values())
+        return list(self._order)
 
 
 def _created_ns(operation_id: str) -> int | None:

@@ -26,6 +26,8 @@ CHECKED_CHARACTERS_MAX = 1 << 18
 ROW_VERBS = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
 _Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
+_new_cursor = sqlite3.Connection.cursor
+"""Only this method makes a connection forget its dead cursors. Calling their class would leak memory."""
 
 
 def _fetching(fetch: Callable[..., Any]) -> Any:
@@ -86,7 +88,7 @@ class Connection(sqlite3.Connection):
         self.refusal: Exception | None = None
         """Why a callback has failed the running statement. SQLite does not pass its message on."""
         self.numbers = count()
-        self._own_cursor = sqlite3.Cursor(self)
+        self._own_cursor = _new_cursor(self)
         self.own = self._own_cursor.execute
         """Runs one of fencepost's statements. The caller must fetch all of its rows."""
         self._checked: set[str] = set()
@@ -108,12 +110,12 @@ class Connection(sqlite3.Connection):
         super().close()
 
     def cursor(self) -> Cursor:  # type: ignore[override]  # Another class of cursor would not be guarded.
-        cursor = Cursor(self)
+        cursor = _new_cursor(self, Cursor)
         cursor.sql = ""
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
-        return self.run(_execute, Cursor(self), sql, parameters)
+        return self.run(_execute, _new_cursor(self, Cursor), sql, parameters)
 
     def executemany(self, sql: str, parameters: Any, /) -> Cursor:
         return self.cursor().executemany(sql, parameters)
@@ -169,7 +171,7 @@ class Connection(sqlite3.Connection):
     def compiles(self, sql: str) -> bool:
         try:
             # The number avoids the cache, whose statement could be from an earlier schema.
-            sqlite3.Cursor(self).execute(f"EXPLAIN /* {next(self.numbers)} */ {sql}").close()
+            _new_cursor(self).execute(f"EXPLAIN /* {next(self.numbers)} */ {sql}").close()
         except (sqlite3.Error, MemoryError) as error:
             if is_local(error):
                 raise self._local_failure(error) from error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from contextlib import suppress
 
 import pytest
@@ -176,6 +177,13 @@ def test_view_is_read_only_and_stays_fixed_after_an_error(machine, sql):
         with pytest.raises(sqlite3.Error, match=r"not allowed|JSON"):
             db.execute(sql)
         assert db.execute("SELECT k, random(), date('now') FROM t").fetchall() == []
+
+
+def test_statements_leave_no_memory_behind(machine):
+    before = sys.getallocatedblocks()
+    for _ in range(5000):
+        machine.apply(CONTEXT, "SELECT 1")
+    assert sys.getallocatedblocks() - before < 2000
 
 
 def test_checked_statements_are_bounded(machine):
