@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
@@ -13,8 +15,8 @@ from ....raft.node.runner import BlockingRunner
 from .state import Closing, DiskState
 
 THREADS_MAX = 4
-GROUP_NS = 20_000_000
-"""After this time a thread hands back the queries that it has not begun, so that idle threads can share them."""
+GROUP_S = 0.02
+"""After this time the loop takes a thread's finished and unbegun queries, so that a slow one does not hold them up."""
 
 Answer = tuple[Any, int, BaseException | None]
 """A query's result, the index of the state that it saw, and its exception."""
@@ -28,6 +30,36 @@ class Query(Protocol):
     def function(self) -> Callable[..., Any]: ...
 
 
+class _Group:
+    """The queries of one thread. Both that thread and the loop take from ``rest``, but the first always runs."""
+
+    timer: asyncio.TimerHandle
+
+    def __init__(self, queries: list[Query]) -> None:
+        self.queries = queries
+        self.rest = deque(queries[1:])
+        self.answers: list[Answer] = []
+
+    def begin_each(self) -> Iterator[Query]:
+        yield self.queries[0]
+        with suppress(IndexError):
+            while True:
+                yield self.rest.popleft()
+
+    def take_unbegun(self) -> list[Query]:
+        taken = []
+        with suppress(IndexError):
+            while True:
+                taken.append(self.rest.pop())
+        self.queries = self.queries[: len(self.queries) - len(taken)]
+        return taken[::-1]
+
+    def deliver(self) -> None:
+        for query, answer in zip(self.queries, self.answers, strict=False):
+            if not query.answer.done():
+                query.answer.set_result(answer)
+
+
 class DiskReads:
     def __init__(self, state: DiskState[Any, Any], loop: RaftLoop, make_runner: Callable[[], BlockingRunner]) -> None:
         self._state = state
@@ -36,7 +68,7 @@ class DiskReads:
         self._runners: list[BlockingRunner] = []
         self._idle: list[BlockingRunner] = []
         self._waiting: list[Query] = []
-        self._running: dict[int, list[Query]] = {}
+        self._running: dict[int, _Group] = {}
         self.unavailable = "the state machine is being opened"
         """Why the machine's files are behind the applied index; empty if they are not."""
 
@@ -59,45 +91,44 @@ class DiskReads:
                 self._runners.append(self._make_runner())
                 self._idle.append(self._runners[-1])
             runner = self._idle.pop()
-            queries = self._running[id(runner)] = self._waiting[first::threads]
-            work = partial(self._read, queries, self._loop.applier.last_applied)
+            group = self._running[id(runner)] = _Group(self._waiting[first::threads])
+            group.timer = self._loop.event_loop.call_later(GROUP_S, self._loop.guarded(partial(self._relieve, group)))
+            work = partial(self._read, group, self._loop.applier.last_applied)
             runner.run(work, self._loop.guarded(partial(self._answered, runner)))
         if threads:
             self._waiting = []
         return None
 
-    def _read(self, queries: list[Query], applied_index: int) -> list[Answer]:
-        answers: list[Answer] = []
-        now = self._loop.now
-        with self._state.view(with_index=any(query.with_index for query in queries)) as (view, stored_index):
+    def _read(self, group: _Group, applied_index: int) -> None:
+        with self._state.view(with_index=any(query.with_index for query in group.queries)) as (view, stored_index):
             # The entries between the position and the applied index did not reach the machine.
-            index, deadline = max(stored_index, applied_index), now() + GROUP_NS
-            for query in queries:
+            index = max(stored_index, applied_index)
+            for query in group.begin_each():
                 try:
-                    answers.append((None if query.answer.done() else query.function(view), index, None))
+                    group.answers.append((None if query.answer.done() else query.function(view), index, None))
                 except BaseException as error:  # This fails only the read.
-                    answers.append((None, 0, error))
-                if now() > deadline:
-                    break
-        return answers
+                    group.answers.append((None, 0, error))
 
-    def _answered(self, runner: BlockingRunner, answers: list[Answer], error: BaseException | None) -> None:
-        queries, left = self._running.pop(id(runner)), []
+    def _relieve(self, group: _Group) -> None:
+        self._waiting[:0] = group.take_unbegun()
+        group.deliver()
+        self._dispatch(THREADS_MAX)
+
+    def _answered(self, runner: BlockingRunner, _: None, error: BaseException | None) -> None:
+        group = self._running.pop(id(runner))
+        group.timer.cancel()
         self._idle.append(runner)
         if error is not None:
-            _fail(queries, NotLeader(self.unavailable) if isinstance(error, Closing) else error)
-        else:
-            left = queries[len(answers) :]
-            for query, answer in zip(queries, answers, strict=False):
-                if not query.answer.done():
-                    query.answer.set_result(answer)
-        self._waiting[:0] = left
-        self._dispatch(THREADS_MAX if left else 1)
+            _fail(group.queries, NotLeader(self.unavailable) if isinstance(error, Closing) else error)
+        group.deliver()
+        self._dispatch()
 
     def stop(self) -> None:
         self.unavailable = "the node has stopped"
-        for queries in (self._waiting, *self._running.values()):
-            _fail(queries, NotLeader(self.unavailable))
+        _fail(self._waiting, NotLeader(self.unavailable))
+        for group in self._running.values():
+            group.timer.cancel()
+            _fail(group.queries, NotLeader(self.unavailable))
         for runner in self._runners:
             runner.stop()
 

@@ -139,6 +139,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             raise ProposalRejected(str(error)) from error
 
     def migrate(self, context: ApplyContext) -> None:
+        """Run the migration to ``context.version`` in the current batch. The node calls this."""
         self._take_step(self._database.writer, context)
 
     def _take_step(self, db: Writer, context: ApplyContext) -> None:
@@ -161,6 +162,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             self._database.sync()
 
     def state_digest(self) -> bytes:
+        """A hash of the schema and the applied SQL migrations, followed by the result of ``digest``."""
         # A new member with an edited schema builds its file from the log, so only this comparison can notice it.
         with self._database.view() as db:
             steps = hashlib.blake2b(b"".join(row[1] for row in db.execute(_VERSIONS)), digest_size=8).digest()
