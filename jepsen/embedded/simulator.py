@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from ...base.times import Duration, duration_ns
 from ...base.units import MILLISECOND, SECOND
+from ...raft.node.runner import Completion
 from ...runtime.config.extensions import Platform
 from ..sim.agenda import Agenda, Handle
 from ..sim.clock import SimClock
@@ -30,6 +31,8 @@ T = TypeVar("T")
 
 _LATENCY_NS = (MILLISECOND // 10, MILLISECOND // 2)
 _SYNC_NS = (MILLISECOND // 2, 2 * MILLISECOND)
+_UNTIMED_THREADS = ("fencepost-loading", "fencepost-initial-state")
+"""These work only while a node starts or closes. Drawing delays for them would change the runs of users' seeds."""
 
 
 def simulate(main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Duration = 3600) -> T:
@@ -88,7 +91,7 @@ class Simulator(SimLoop):
             randomness=self,
             entropy=self._chance.randbytes,
             disk=self._disks.setdefault(data_dir, SimDisk()),
-            runner=lambda _loop, _name: SimRunner(self, thread(), sync_ns),
+            runner=lambda _loop, name: _AtOnce() if name in _UNTIMED_THREADS else SimRunner(self, thread(), sync_ns),
             log_writer=lambda store: _LogWriter(store, thread(), sync_ns, on_sync=lambda _: None),
             threads=False,
         )
@@ -132,6 +135,24 @@ class Simulator(SimLoop):
     def _latencies(self) -> Callable[[], int]:
         """Each end has its own random stream, so that delays do not depend on the order in which connections close."""
         return partial(Random(self._chance.random()).randint, *_LATENCY_NS)
+
+
+class _AtOnce:
+    """A ``BlockingRunner`` whose jobs take no time."""
+
+    def run(self, work: Callable[[], Any], done: Completion) -> None:
+        try:
+            result = work()
+        except Exception as error:
+            done(None, error)
+        else:
+            done(result, None)
+
+    def stop(self) -> None:
+        pass
+
+    async def close(self) -> None:
+        pass
 
 
 class _LogWriter(LogWriter):
