@@ -63,6 +63,8 @@ ONLY_THESE = {
     ("transport", "outbox.state"): ("outbox.state.codec", "outbox.state.command_state"),
 }
 """For an importer and a package, the only modules of that package that the importer may use."""
+APPLICATIONS = ("jepsen.rigs.judge.shop", "jepsen.rigs.store.serving", "jepsen.rigs.store.store")
+"""The programs that the rigs test, which are written as a user would write them."""
 
 
 def _within(module: str, *packages: str) -> bool:
@@ -89,8 +91,9 @@ def _kind(module: str) -> str:
 
 
 def _complaint_inside(found: Import) -> str | None:
-    if found.importer == "jepsen.rigs.judge.shop":
-        return None if found.imported == "fencepost" else "the judge's application uses only public names"
+    if found.importer in APPLICATIONS:
+        is_allowed = found.imported == "fencepost" or _within(found.imported, *APPLICATIONS)
+        return None if is_allowed else "a rig's application uses only public names"
     if not _within(found.imported, *FOLDERS):
         return "imports inside the package are relative, and never go through the public modules"
     if _within(found.importer, "resources") and _kind(found.imported) not in ("", _kind(found.importer)):

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from dataclasses import dataclass
 from sqlite3 import Connection
 from typing import Any
-
-import structlog
 
 from fencepost import ApplyContext, Node, ProposalRejected, SqliteMachine
 
@@ -58,7 +57,8 @@ def migrate(db: Connection, context: ApplyContext) -> None:
     db.execute("ALTER TABLE registers RENAME COLUMN value TO content")
     db.execute("INSERT INTO journal VALUES (?, ?, NULL)", (context.index, context.time_ns))
     # A snapshot may replace this node's file later, but not its log.
-    structlog.get_logger().info("store_migrated", index=context.index)
+    line = json.dumps({"event": "store_migrated", "level": "info", "index": context.index})
+    print(line + "\n", end="", flush=True)
 
 
 def digest(db: Connection) -> bytes:
