@@ -17,7 +17,7 @@ from ...raft.core.entry import Entry
 from ...raft.node.apply.machines import CannotApply
 from .codec import Codec, dropped_fields
 from .dedupe import Ids, Remembered
-from .envelope import ApplyResult, Envelope, Status, decode_envelope, decode_version, encode_result, unwrap
+from .envelope import APPLIED, ApplyResult, Envelope, Status, decode_envelope, decode_version, encode_result, unwrap
 from .program import Program
 from .protocols import AnyMachine, ApplyContext, Digesting, takes_context
 
@@ -176,7 +176,7 @@ class ProposalApplier(Generic[C, R]):
         if len(data) > RESULT_BYTES_MAX:
             detail = f"its result has {len(data)} bytes; the limit is {RESULT_BYTES_MAX} bytes"
             return Status.RESULT_LOST, b"", detail
-        return Status.APPLIED, data, ""
+        return APPLIED, data, ""
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""

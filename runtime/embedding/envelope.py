@@ -58,7 +58,7 @@ def checked_retention(given: Retention) -> Retention:
     return Retention(*(int(min(limit, sys.maxsize)) for limit in limits))
 
 
-class Envelope(NamedTuple):
+class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True):
     operation_id: str
     """Empty if the proposal is not deduplicated."""
     retention: Retention | None
@@ -79,11 +79,15 @@ class Status(IntEnum):
     """A machine on disk rolled the command back."""
 
 
-class ApplyResult(NamedTuple):
+APPLIED, REJECTED = int(Status.APPLIED), int(Status.REJECTED)
+"""For the code that runs for every command, because looking up and encoding a member of an enum is slow."""
+
+
+class ApplyResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True):
     """The outcome of applying a proposal."""
 
     status: int
-    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
+    index: int
     """Log index of the first proposal with this id."""
     term: int
     replayed: bool
@@ -124,7 +128,7 @@ def encode_version(version: int) -> bytes:
 
 
 def decode_version(data: bytes) -> int | None:
-    return int.from_bytes(data[-4:]) if data.startswith(_VERSION_HEAD) and len(data) == len(_VERSION_HEAD) + 4 else None
+    return int.from_bytes(data[-4:]) if len(data) == len(_VERSION_HEAD) + 4 and data.startswith(_VERSION_HEAD) else None
 
 
 def wrap(entry: bytes, dispensable: list[str]) -> bytes:

@@ -35,7 +35,7 @@ from ..connection import LocalConnection
 from ..node import Server
 from .codec import Codec
 from .deadlines import Deadlines
-from .envelope import Status, decode_result
+from .envelope import APPLIED, Status, decode_result
 from .loops import OwnerLoop, on_owner_loop
 from .values import Applied
 
@@ -45,6 +45,12 @@ R = TypeVar("R")
 
 PAUSE_S = 0.05
 """Delay before retrying after a lost response."""
+_REFUSALS: dict[int, type[FencepostError]] = {
+    Status.REUSED: OperationIdReused,
+    Status.EXPIRED: OperationIdExpired,
+    Status.INVALID: CommandInvalid,
+    Status.REJECTED: ProposalRejected,
+}
 
 
 class Submissions:
@@ -244,19 +250,12 @@ def check_id(operation_id: str | UUID | None) -> str:
 def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
     """Decode the response to a proposal. Raises the errors listed by :meth:`Node.propose`."""
     applied = decode_result(answer.result)
-    where = f"at index {applied.index}"
-    if applied.status == Status.REUSED:
-        raise OperationIdReused(applied.detail)
-    if applied.status == Status.EXPIRED:
-        raise OperationIdExpired(applied.detail)
-    if applied.status == Status.INVALID:
-        raise CommandInvalid(applied.detail)
-    if applied.status == Status.REJECTED:
-        raise ProposalRejected(applied.detail)
-    if applied.status == Status.RESULT_LOST:
-        raise ResultLost(f"applied {where}, but {applied.detail}")
+    if applied.status != APPLIED:
+        if applied.status == Status.RESULT_LOST:
+            raise ResultLost(f"applied at index {applied.index}, but {applied.detail}")
+        raise _REFUSALS.get(applied.status, OutcomeUnknown)(applied.detail)
     try:
         result = results.decode(applied.result)
     except Exception as error:  # A custom codec may raise anything.
-        raise ResultLost(f"applied {where}, but its result cannot be decoded: {error}") from error
+        raise ResultLost(f"applied at index {applied.index}, but its result cannot be decoded: {error}") from error
     return Applied(result, applied.index, applied.term, applied.replayed)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from ....base.errors import StateMismatch
 from ....raft.core.entry import Entry
 from ....raft.core.events import Actions, Event, Persist, Role, SnapshotTaken
@@ -68,4 +70,4 @@ def _is_dispensable(node: ObservedNode, entry: Entry, result: bytes, wanted: byt
     envelope = decode_envelope(entry.data)
     if (envelope and envelope.operation_id) or entry.index > node.node.recovered_index:
         return False
-    return decode_result(result) == decode_result(wanted)._replace(result=b"")
+    return decode_result(result) == replace(decode_result(wanted), result=b"")

@@ -15,7 +15,7 @@ from ....raft.node.snapshot_format import decode_snapshot, skip
 from ..applying import Executed, ProposalApplier, short_text
 from ..codec import Codec
 from ..dedupe import Ids
-from ..envelope import Envelope, Status
+from ..envelope import REJECTED, Envelope, Status
 from ..protocols import DiskStateMachine
 from ..snapshot_head import DiskHead, Head, Position, write_head
 from .bookmarks import Bookmark, Home, check_belongs, decode_bookmark, encode_bookmark, mismatch
@@ -190,15 +190,15 @@ class DiskState(ProposalApplier[C, R]):
         self._last = entry
         if entry.index <= self.stored.index:
             executed = self._replayed.pop(entry.index, _WITHOUT_ID)
-            self.applied += executed[0] != Status.REJECTED
+            self.applied += executed[0] != REJECTED
         else:
             try:
                 executed = super()._apply(entry, envelope)
             except ProposalRejected as error:
-                executed = Status.REJECTED, b"", short_text(error.message)
-            if envelope.operation_id or executed[0] == Status.REJECTED:
+                executed = REJECTED, b"", short_text(error.message)
+            if envelope.operation_id or executed[0] == REJECTED:
                 self._batch[entry.index] = executed
-        if executed[0] == Status.REJECTED:
+        if executed[0] == REJECTED:
             self._unapplied.append(entry.index)
         return executed
 
