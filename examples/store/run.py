@@ -27,6 +27,8 @@ async def main() -> None:
             await third.propose(Swap("runs", runs, "too late"))
         except ProposalRejected as error:
             print("rejected:", error.message)
+        # The whole cluster stops, so the leader should not wait for a successor.
+        await asyncio.gather(*(each.close(hand_over=False) for each in (first, second, third)))
 
 
 if __name__ == "__main__":
