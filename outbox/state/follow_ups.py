@@ -25,16 +25,18 @@ from .command_state import CommandState
 from .lifecycle import SubmitResult
 from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, IN_LANE_LEVEL, OnEndInLane, by_effect, is_follow_up_id
-from .record import AT_REST, CommandRecord, HistoryRow, attach_metadata
+from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
 _LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
-"""The states that a command can never leave, so that it has no further follow-up."""
+"""The states after which a command has no further follow-up, unless its lost effect is redone."""
 _UNDELIVERED = (CommandState.DEAD, CommandState.FAILED, CommandState.CANCELLED)
 _WAITING = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 _RESUMED = "\n"
 """In ``newer_endings``, this prefix and a command's id lead to its previous follow-up. No id has a line break."""
+_AWAITS = 2 * _RESUMED
+"""This prefix and a follow-up's id lead to an older follow-up of the same command that has no lane."""
 
 
 class _Origin(msgspec.Struct):
@@ -68,7 +70,10 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         previous = _link_to_earlier_ending(state, command, follow_up_id) if lane and state.level >= 4 else ""
         if previous and state.level >= IN_LANE_LEVEL:
             # The endings of one command must stay in order, even if ``on_end_in_lane`` has changed between them.
-            lane = (state.follow_ups.get(previous) or state.commands[previous]).lane
+            earlier_lane = (state.follow_ups.get(previous) or state.commands[previous]).lane
+            lane = earlier_lane or lane
+            if awaited := state.newer_endings.get(_AWAITS + previous) if earlier_lane else previous:
+                state.newer_endings[_AWAITS + follow_up_id] = awaited
         elif command.lane and isinstance(on_end, OnEndInLane):
             lane = _shared_lane(command)
         follow_up = _report(command, follow_up_id, on_end.resource, on_end.effect, lane, entry.term)
@@ -148,6 +153,15 @@ def _previous_follow_up(state: OutboxState, command: CommandRecord) -> str:
 def _may_yet_be_delivered(state: OutboxState, follow_up_id: str) -> bool:
     known = state.commands.get(follow_up_id)
     return follow_up_id in state.follow_ups or (known is not None and known.state is not CommandState.SUCCEEDED)
+
+
+def awaited_ending(state: OutboxState, command: CommandRecord) -> str:
+    """The id of an unfinished follow-up that this one must wait for, although they share no lane; else empty.
+
+    The follow-up of a first success has no lane, but its command can end again after a redo.
+    """
+    older = state.commands.get(state.newer_endings.get(_AWAITS + command.operation_id, ""))
+    return older.operation_id if older is not None and older.state not in TERMINAL else ""
 
 
 def overtaken_by(state: OutboxState, command: CommandRecord) -> str:

@@ -112,6 +112,9 @@ class OneFollowUp(Property):
         if self._ids.setdefault(follow_up.id, entry) != entry:
             raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
         earlier = self._lanes.get(operation.index)
+        if earlier == "" and operation.operation_id in self.ledger.redone:
+            # The lane begins after the redone success. ``called`` checks that the success is not overtaken.
+            earlier = follow_up.lane
         if earlier is not None and not (earlier and earlier == follow_up.lane):
             raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
         self._lanes[operation.index] = follow_up.lane

@@ -9,6 +9,7 @@ from ....base.token import FencingToken
 from ....base.units import SECOND
 from ....outbox.dispatch.sources import SourceGate
 from ....outbox.resource import Fence
+from ....outbox.state.follow_ups import awaited_ending
 from ....outbox.state.loss_table import EFFECT_LOST
 from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....outbox.state.record import CommandRecord
@@ -49,6 +50,7 @@ class AgreementGate(SourceGate):
         self.first_term = 0
         """The first leader's term that this process has seen. An activation since then shows a running cluster."""
         self._since = 0
+        self._has_findings = False
         self._log = records.state()
         """The log's state in this turn of the loop, as long as commands may be withheld."""
         self._keeping: Collection[str] = ()
@@ -119,9 +121,10 @@ class AgreementGate(SourceGate):
             self._token, self._since, self.checking, self.entered = token, self._loop.now(), set(), set()
             self._unanswered = set(self._records.defined if self._has_just_started(token) else ())
             self.unread = set(self._keeping if self._last_active().incarnation < token.incarnation else ())
-        self.withholds = self._disagrees() or bool(self._machine.losses.open)
+        self._has_findings = self._disagrees() or bool(self._machine.losses.open)
+        self.withholds = self._has_findings or bool(self._machine.newer_endings)
         self.checks_ledgers = self._compares and self._machine.level >= RECEIPTS_LEVEL
-        if not (self.withholds or self._unanswered or self.unread or self.checking):
+        if not (self._has_findings or self._unanswered or self.unread or self.checking):
             return None
         log = self._log = self._records.state(committed=True)
         # A newer copy of this log may have pruned the records of the successes that this log remembers.
@@ -134,7 +137,9 @@ class AgreementGate(SourceGate):
         return self._ask(DispatchWanted(self._unanswered, unread, self.checking, patient), log)
 
     def why_withheld(self, command: CommandRecord) -> str:
-        return "; ".join(self._ask(CommandDue(command), self._log) or ()) if self.withholds else ""
+        if older := awaited_ending(self._machine, command):
+            return f"it waits for {older!r}, which reports an earlier ending of the same command"
+        return "; ".join(self._ask(CommandDue(command), self._log) or ()) if self._has_findings else ""
 
     def were_read_since(self, time_ns: int) -> bool:
         return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._were_read_since(time_ns)

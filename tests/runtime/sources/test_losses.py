@@ -12,7 +12,7 @@ from fencepost.outbox.state import retention
 from fencepost.outbox.state.codec import NEVER_NS, Command, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
-from fencepost.resources.common.outcomes import failed
+from fencepost.resources.common.outcomes import again, failed
 from fencepost.runtime.sources.restoration import Restoration
 
 from .recovering import SimShop
@@ -172,6 +172,39 @@ def test_redone_command_reports_its_success_only_once(shop, fails_first):
     shop.call("cluster.redo", resource="db")
     shop.work()
     assert (shop.executions()["back"], shop.settlements("back"), shop.findings()) == (1, 1, [])
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("target", ["mail", "cards"])
+def test_endings_after_a_redo_wait_for_the_report_of_the_first_success(shop, target, restart):
+    provider, reported, is_stuck = shop.resources[target].inner, [], True
+
+    def report(*arguments, apply=provider._apply):
+        [attempt] = [each for each in arguments if hasattr(each, "payload")]
+        ending = json.loads(attempt.payload)["state"]
+        if is_stuck and ending == "succeeded":
+            return again("not now")
+        reported.append(ending)
+        return apply(*arguments)
+
+    provider._apply = report
+    shop.kill("n1")
+    shop.on_end = {("db", "credit"): shop.on_end["cards", "credit"]._replace(resource=target)}
+    shop.work()
+    shop.order("back")
+    lose(shop)
+    shop.resources["db"].inner._apply = lambda *_: failed("no such order")
+    shop.call("cluster.redo", resource="db")
+    del shop.resources["db"].inner._apply
+    shop.call("cluster.redo", resource="db")
+    if restart:
+        shop.kill("n1")
+    shop.work()
+    assert reported == []
+    assert target in dict(causes(shop))
+    is_stuck = False
+    shop.work(120)
+    assert (reported, shop.findings()) == (["succeeded", "failed", "succeeded"], [])
 
 
 @pytest.mark.parametrize("cancel", [False, True])
