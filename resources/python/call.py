@@ -121,13 +121,20 @@ class Call:
         else:
             self._thread.add_done_callback(self._ended)
 
-    async def answer(self) -> CallEnd:
-        """Wait until the call has ended or is given up. Cancelling this interrupts the call, and lets it clean up."""
+    async def answer(self, *, grace_s: float = 0) -> CallEnd:
+        """Wait until the call has ended or is given up. Cancelling this interrupts the call, and lets it clean up.
+
+        With ``grace_s``, the call is interrupted only if it has not ended by itself within that time.
+        """
         try:
             return self._end or await self._wait()
         except asyncio.CancelledError:
-            if self._task is None or not self._task.cancelling():  # A program may cancel all tasks of its loop.
-                self.interrupt("it was cancelled")
+            try:
+                if grace_s and self._task is not None:
+                    await asyncio.wait([self._task], timeout=grace_s)
+            finally:
+                if self._task is None or not self._task.cancelling():  # A program may cancel all tasks of its loop.
+                    self.interrupt("it was cancelled")
             await self._wait()
             raise
         finally:

@@ -36,6 +36,12 @@ T = TypeVar("T")
 ROLLBACK_S = 0.5
 """How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
 
+GRACE_S = 0.5
+"""How long the ledger's own transaction may go on when its node stops.
+
+A driver that is cancelled while it opens or closes a connection may not clean up: aiosqlite leaves its thread behind.
+"""
+
 _CHECK_DATABASE = "check the database; commands wait"
 _GRANT = (
     "let the database's owner create the ledger in a migration, with fencepost.add_tables or the app fencepost.django, "
@@ -119,7 +125,7 @@ class DatabaseLedger:
         handler, mailbox = HandlerRecord(work, self.awaits, CLAIM_TIMEOUT_S), Mailbox(asyncio.get_running_loop())
         call = Call(handler, None, mailbox=mailbox, threads=threads, timeout_s=handler.timeout_s, cleanup_s=ROLLBACK_S)
         call.start()
-        _, result, error = await call.answer()
+        _, result, error = await call.answer(grace_s=GRACE_S if self.awaits else 0)
         if error is None:
             return cast(T, result)
         if not isinstance(error, FenceError):

@@ -1,5 +1,6 @@
 """The connections, pools, sessions and roles that applications already have."""
 
+import asyncio
 import errno
 import os
 import sqlite3
@@ -10,7 +11,7 @@ import pytest
 
 from fencepost import ConfigurationError, Outbox, ResourceUnavailable
 from fencepost.outbox.resource import AttemptStatus, Found
-from fencepost.runtime.application.database import durability
+from fencepost.runtime.application.database import durability, ledger
 
 from ....servers.postgres import login_role
 from .support import Bank, attempt, execute, outcome_of, pay, single, using
@@ -35,6 +36,32 @@ async def test_a_connection_from_getconn_returns_to_its_pool(bank, wrapped):
     bank.connect = wrapper if wrapped else pool.getconn
     resource = await bank.resource()
     assert [(await outcome_of(resource, attempt(each))).status for each in "ab"] == [SUCCEEDED] * 2
+
+
+@pytest.mark.slow
+async def test_a_stop_lets_the_ledger_finish_opening_its_connection(tmp_path, monkeypatch):
+    from sqlalchemy import NullPool
+    from sqlalchemy.ext.asyncio import create_async_engine
+
+    monkeypatch.setattr(ledger, "GRACE_S", 60)
+    loop, events = asyncio.get_running_loop(), []
+
+    class Watched(sqlite3.Connection):
+        def __init__(self, *arguments, **options):
+            if not events:
+                loop.call_soon_threadsafe(reading.cancel)
+            events.append("opened")
+            super().__init__(*arguments, **options)
+
+        def close(self):
+            super().close()
+            events.append("closed")
+
+    url = f"sqlite+aiosqlite:///{tmp_path}/app.db"
+    engine = create_async_engine(url, poolclass=NullPool, connect_args={"factory": Watched})
+    reading = asyncio.create_task(ledger.DatabaseLedger("shop", engine.connect, 1, awaits=True).fence())
+    await asyncio.wait([reading])
+    assert (reading.cancelled(), events) == (True, ["opened", "closed"] * 2)
 
 
 def flask_application(bank, db):
