@@ -95,6 +95,8 @@ class CommandDetail(CommandSummary, kw_only=True):
     """
     history: list[Transition]
     follow_ups: list[FollowUpLink] = []
+    enqueued_by: int | None = None
+    """The log index of the entry at which a state machine enqueued the command."""
     read: Read | UnsetType = UNSET
 
 

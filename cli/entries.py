@@ -29,6 +29,7 @@ from ..outbox.state.codec import (
     Losses,
     Outcome,
     OutcomeRow,
+    Place,
     Redo,
     Redrive,
     Resolve,
@@ -66,6 +67,7 @@ TYPES: dict[type, str] = {
     Losses: "losses",
     Abandon: "abandon",
     Redo: "redo",
+    Place: "place",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -129,6 +131,9 @@ def _outbox(data: bytes) -> dict[str, Any]:
             body |= {"lane": record.lane or None, "payload": json_or_text(record.payload)}
             body = {name: value for name, value in body.items() if value or not name.endswith("_ns")}
             body |= {"metadata": dict(record.metadata)} if record.metadata else {}
+        case Place():
+            body = asdict(record.enqueued) | {"payload": json_or_text(record.enqueued.payload)}
+            body["enqueued_by"] = body.pop("index")
         case Dispatch():
             body["attempts"] = [row._asdict() for row in body.pop("rows")]
         case Outcome():

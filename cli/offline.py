@@ -154,7 +154,7 @@ def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
     if file is not None:
         applier.adopt(applier.prepare(verified(disk, file)), file.label.last_index)
     entries = [each for each in log.entries if applier.last_applied < each.index <= last_index]
-    if entries:  # Only the application can apply its own entries, and the outbox does not depend on them.
+    if entries:  # Only the application can apply its own entries, and no placed command depends on them.
         applier.apply([each._replace(data=b"") if each.kind == EntryKind.EMBEDDED else each for each in entries])
     return machine
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from importlib import metadata
+from typing import Any
 
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
@@ -39,6 +40,7 @@ from ..outbox.service.events import RecentEvents
 from ..outbox.service.purging import DiskPurger
 from ..outbox.service.snapshot_pacing import SnapshotPacer
 from ..outbox.service.submissions import ClientService
+from ..outbox.state.on_end import MACHINE
 from ..outbox.status import Cause, ResourceStatus
 from ..raft.core.configuration import Configuration
 from ..raft.core.level import KnownLevels
@@ -52,13 +54,17 @@ from ..raft.node.reads import LocalReads
 from ..raft.node.snapshots import SnapshotKeeper
 from ..transport.wire.handshake import LocalNode
 from ..transport.wire.history import founder_name
+from .embedding.applying import ProposalApplier
 from .embedding.disk.driver import DiskDriver
+from .embedding.endings import Deliveries, MachineResource
 from .embedding.envelope import MACHINES_LEVEL
+from .embedding.feeding import ENDINGS
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
 from .loading import Loaded, load
 from .machine_versions import MachineVersions, as_versioned
+from .machines import applier_of
 from .missing_machine import ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
@@ -214,10 +220,22 @@ class WiredNode:
         if ports.machine is not None:
             loop.peer_stalled = stalls.heard
             loop.observe(stalls)
+        if applier := applier_of(ports.machine):
+            self._connect_machine(applier)
         self.disk_machine = ports.machine if isinstance(ports.machine, DiskDriver) else None
         if self.disk_machine is not None:
             guard.require_level = lambda: self.levels.require("a state machine on disk", MACHINES_LEVEL)
             self.disk_machine.start(loop, directory, self.snapshot_store, ports.runner)
+
+    def _connect_machine(self, applier: ProposalApplier[Any, Any]) -> None:
+        """Make the outbox's limits apply to proposals, and let endings reach the application's state machine."""
+        service = self.service
+        service.demands_of = applier.demands_of
+        service.admission.demand_of_endings = lambda: applier.feeds.get(ENDINGS, {})
+        if isinstance(target := self.resources.get(MACHINE), MachineResource):
+            target.deliveries = Deliveries(
+                self.loop, self.machine, applier, service.admits_proposal, self.levels.require
+            )
 
     @property
     def resources(self) -> dict[str, Resource]:

@@ -13,7 +13,9 @@ from ..outbox.dispatch.progress_watch import ProgressWatch
 from ..outbox.dispatch.resource_session import ASSESS_NS
 from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess, without_echoes
+from ..outbox.state.backlog import Unplaced
 from ..outbox.state.command_state import CommandState
+from ..outbox.state.enqueued import ENQUEUED_LEVEL
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.status import Finding, Severity
 from ..raft.core.events import RoleChange
@@ -93,6 +95,9 @@ class HealthMonitor(LoopObserver):
             stall_after_ns=self._stall_after_ns,
             cluster_id=self._cluster_id,
             catching_up=leads and self.progress.searched_term != loop.raft.current_term,
+            enqueued_needs_upgrade=applied
+            and self._machine.level < ENQUEUED_LEVEL
+            and self._machine.unplaced != Unplaced(),
             time_error_ns=loop.cluster_time.error_ns(),
             resources=resources,
             sources=sources,

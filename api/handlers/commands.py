@@ -35,6 +35,7 @@ from ...outbox.state.corrections import failing_follow_up
 from ...outbox.state.follow_ups import overtaken_by
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.operator_requests import would_keep_cancel
+from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.state.revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
@@ -188,6 +189,8 @@ class CommandCalls:
             self.require_level("redriving a failed command", REVIVAL_LEVEL)
         elif command.state is not CommandState.DEAD:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
+        if was_invalid(command.receipt):
+            raise _wrong(command, "it was invalid when the state machine enqueued it")
         if request.unless_cancelled and command.cancel_ns:
             raise _wrong(command, "its cancellation was requested")
         if newer := overtaken_by(self.machine, command):
@@ -282,7 +285,7 @@ class CommandCalls:
         check_note(note)
         command = self.machine.commands.get(operation_id)
         if command is None and operation_id in self.machine.follow_ups:
-            raise Busy(f"follow-up {operation_id!r} has no log index yet: nothing was done", next_step="retry")
+            raise Busy(f"command {operation_id!r} has no log index yet: nothing was done", next_step="retry")
         if command is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
         tenure.check_may_end(command.resource)
@@ -414,7 +417,7 @@ def _redrive_unsafe(command: CommandRecord) -> WrongState:
 def _suggestion(command: CommandRecord) -> str:
     if command.state is CommandState.IN_DOUBT:
         return suggested("command resolve", command.operation_id, "--as done|failed --note TEXT")
-    if command.state is CommandState.DEAD and command.cancel_ns:
+    if command.state is CommandState.DEAD and (command.cancel_ns or was_invalid(command.receipt)):
         return suggested("command discard", command.operation_id)
     if command.state is CommandState.DEAD:
         return suggested("command redrive", command.operation_id) + ", or discard"

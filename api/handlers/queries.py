@@ -18,6 +18,7 @@ from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by
 from ...outbox.state.listing import Filter, scan
 from ...outbox.state.machine import OutboxMachine
+from ...outbox.state.receipt import enqueuing_entry, was_invalid
 from ...outbox.state.record import TERMINAL, CommandRecord
 from ...outbox.state.revival import may_be_revived
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
@@ -244,7 +245,8 @@ class NodeQueries:
             next_try_ns=command.next_try_ns or None,
             may_have_been_applied=self.may_have_been_applied(command),
             redrivable=(command.state is CommandState.DEAD or may_be_revived(command, self.machine.level))
-            and not overtaken_by(self.machine, command),
+            and not (overtaken_by(self.machine, command) or was_invalid(command.receipt)),
+            enqueued_by=enqueuing_entry(command.receipt),
             waiting_reason="" if command.state in TERMINAL else self.waiting_reason(command),
             explanation="" if command.state in TERMINAL else self.explanation(command),
             earliest_try_ns=self.earliest_try_ns(command),

@@ -47,7 +47,7 @@ class Cluster(Generic[M]):
     of a node and return its state machine and its :class:`Outbox`. ``commands``, ``results``, ``retention`` and
     ``lease_reads`` are passed to each :class:`Node`. Data is kept in ``folder``, by default a temporary one. With
     ``http``, each node also serves the HTTP API. If ``machine`` has a required parameter, it gets the path
-    ``folder/NAME.state``, for a state on disk.
+    ``folder/NAME.state``, for a state on disk. If ``outbox`` is an :class:`Outbox`, each node gets a copy of it.
 
     Other keywords are fields of :class:`NodeSettings`; the election timeout defaults to 0.3 seconds. Alternatively,
     ``config`` is TOML, such as resource definitions, to add to a configuration file ``NAME.toml`` for each node.
@@ -69,7 +69,7 @@ class Cluster(Generic[M]):
         nodes: int | Sequence[str] = 3,
         *,
         machine: Factory[Any] | None = None,
-        outbox: Callable[[], Outbox] | None = None,
+        outbox: Callable[[], Outbox] | Outbox | None = None,
         commands: Codec[Any] | None = None,
         results: Codec[Any] | None = None,
         retention: Retention = DEFAULT_RETENTION,
@@ -94,7 +94,7 @@ class Cluster(Generic[M]):
         self.outboxes: dict[str, Outbox] = {}
         """The outbox of each node's latest start."""
         self.cluster_id = cluster_id
-        self._machine, self._outbox = machine, outbox
+        self._machine, self._outbox = machine, outbox._copy if isinstance(outbox, Outbox) else outbox
         self._options = {"commands": commands, "results": results, "retention": retention, "lease_reads": lease_reads}
         self._http, self._config, self._settings = http, config, {**_TIMING, **settings}
         self._held = contextlib.ExitStack()

@@ -85,10 +85,10 @@ def check_state_machine(
     with ``other_zones``, other time zones. Snapshots are restored into new and used machines, which must then continue
     like the original.
 
-    Results, digests and all of the machine's attributes are compared. If some attributes may differ, such as a cache,
-    pass ``state``, which returns what must not. ``commands`` and ``results`` are codecs, as for :class:`Node`. The
-    other processes import ``make``, ``state`` and the codecs, so define them at module level, or else pass
-    ``other_processes=False``. Only what the examples exercise can be found.
+    Results, enqueued commands, digests and all of the machine's attributes are compared. If some attributes may differ,
+    such as a cache, pass ``state``, which returns what must not. ``commands`` and ``results`` are codecs, as for
+    :class:`Node`. The other processes import ``make``, ``state`` and the codecs, so define them at module level, or
+    else pass ``other_processes=False``. Only what the examples exercise can be found.
 
     The examples run under the machine's ``machine_version``. To give its migrations some data, pass ``earlier``, which
     maps older versions to the commands that are applied under them.

@@ -28,6 +28,7 @@ from ..capabilities import capabilities
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
+from ..state.enqueued import ENQUEUED_LEVEL
 from ..state.record import TERMINAL, CommandRecord
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import Doubt, may_have_been_applied, predates_guarantee
@@ -224,7 +225,16 @@ class Dispatcher:
         most = self._dispatch_policy.concurrency
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
 
+    def _awaits_cancel(self, commands: list[CommandRecord]) -> bool:
+        """Whether a state machine has cancelled one of these commands, and the entry for that is about to follow."""
+        machine = self._context.machine
+        if not (cancelled := machine.unplaced.cancellations) or machine.level < ENQUEUED_LEVEL:
+            return False
+        return any(each.operation_id in cancelled for each in commands)
+
     def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
+        if self._awaits_cancel(commands):
+            return False
         if self._held and any(each.operation_id in self._held for each in commands):
             return False
         # A command that may kill this process must have its attempt on record, or it would never run out of attempts.
@@ -499,7 +509,10 @@ class Dispatcher:
             )
             gate = self._context.gate
             waits = (
-                self.paused or self._context.held or (gate.withholds and any(map(gate.why_withheld, batch.commands)))
+                self.paused
+                or self._context.held
+                or self._awaits_cancel(batch.commands)
+                or (gate.withholds and any(map(gate.why_withheld, batch.commands)))
             )
             if live and (waits or not self.rate.may_send(len(batch.commands), self._cluster_time_ns())):
                 self._give_back(batch, "")

@@ -1,13 +1,21 @@
-"""The leader's part in follow-ups: it records its ``on_end`` definitions, and gives each follow-up a log index."""
+"""The leader's part in follow-ups: it records its ``on_end`` definitions, and gives each follow-up a log index.
+
+What a state machine has enqueued waits in the same queue.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from ...base.errors import FencepostError
-from ..state.codec import Definitions, Enqueue
+from ...base.token import FencingToken
+from ..state.codec import Cancel, Definitions, Enqueue, Enqueued, OutboxEntry, Place
+from ..state.enqueued import ENQUEUED_LEVEL
 from ..state.follow_ups import enqueue_entry
 from ..state.on_end import IN_LANE_LEVEL, OnEnd, OnEndByEffect, OnEndInLane, rows_of
+from ..state.record import CommandRecord
+from ..state.state import FollowUp
 from .context import EffectsContext
 from .proposing import propose
 
@@ -24,9 +32,12 @@ UPGRADE = "fencepost cluster upgrade"
 class FollowUps:
     """Proposes the entries for follow-ups during one term, starting when the leader has applied the earlier terms."""
 
-    def __init__(self, context: EffectsContext, incarnation: int) -> None:
+    def __init__(
+        self, context: EffectsContext, token: FencingToken, before_cancel: Callable[[CommandRecord], None]
+    ) -> None:
         self._context = context
-        self._incarnation = incarnation
+        self._token, self._incarnation = token, token.incarnation
+        self._before_cancel = before_cancel
         self._recorded: OnEndByEffect | None = None
         """The ``on_end`` definitions that this leader last put into the log or found there."""
         self._source: OnEndByEffect | None = None
@@ -82,18 +93,48 @@ class FollowUps:
         self._recorded = self._source = None
 
     def enqueue(self) -> None:
-        """Propose an entry for each follow-up that waits for its index, one round at a time."""
-        waiting = self._context.machine.follow_ups
-        if self._enqueuing or not waiting:
+        """Propose the entries for what waits in the queue, one round at a time."""
+        machine = self._context.machine
+        if self._enqueuing or not machine.follow_ups:
             return
-        entries, size = [], 0
-        for follow_up in waiting.values():
-            entries.append(enqueue_entry(follow_up) if self._context.machine.level >= 4 else Enqueue())
-            size += len(follow_up.request) + len(follow_up.result)
-            if len(entries) == ENQUEUED_AT_ONCE or size >= ENQUEUED_BYTES_MAX:
+        entries: list[OutboxEntry] = []
+        size, previous = 0, machine.placed
+        for each in machine.follow_ups.values():
+            if isinstance(each, FollowUp):
+                entries.append(enqueue_entry(each) if machine.level >= 4 else Enqueue())
+                size += len(each.request) + len(each.result)
+            elif machine.level < ENQUEUED_LEVEL:
+                with suppress(FencepostError):  # Health reports it, unless this makes a new cluster raise its level.
+                    self._context.require_level("enqueuing in apply", ENQUEUED_LEVEL)
                 break
-        self._enqueuing = True
-        propose(self._context.node_loop, *entries, applied=self._round_ended, failed=self._round_ended)
+            elif each.cancels and entries and self._is_inherited(machine.follow_ups.get(each.id)):
+                break  # The command may have run before a restore, and can be marked only once it has its index.
+            else:
+                entries += self._entries_for(each, previous)
+                size, previous = size + len(each.payload), (each.index, each.number)
+            if len(entries) >= ENQUEUED_AT_ONCE or size >= ENQUEUED_BYTES_MAX:
+                break
+        if entries:
+            self._enqueuing = True
+            propose(self._context.node_loop, *entries, applied=self._round_ended, failed=self._round_ended)
+
+    def _entries_for(self, enqueued: Enqueued, previous: tuple[int, int]) -> tuple[OutboxEntry, ...]:
+        if not self.is_current:
+            self.record_definitions()  # These entries may end a command.
+        place = Place(self._token.term, previous, enqueued)
+        if not enqueued.cancels:
+            return (place,)
+        if command := self._context.machine.by_id.get(enqueued.id):
+            self._before_cancel(command)
+        return Cancel(enqueued.id, self._token, False, f"cancelled by entry {enqueued.index}", True), place
+
+    @property
+    def has_inherited(self) -> bool:
+        """Whether anything from an earlier term waits in the queue."""
+        return self._is_inherited(next(iter(self._context.machine.follow_ups.values()), None))
+
+    def _is_inherited(self, waiting: FollowUp | Enqueued | None) -> bool:
+        return waiting is not None and waiting.term < self._token.term
 
     def _round_ended(self) -> None:
         self._enqueuing = False

@@ -108,7 +108,7 @@ class ProgressWatch(LoopObserver):
         # A follow-up is among no resource's commands until the leader has given it a log index.
         first = next(iter(machine.follow_ups.values()), None)
         if first and first.time_ns <= now_ns - self._stall_after_ns and (queued := find_command(machine, first.id)):
-            waits[first.resource] = Waiting(queued, first.time_ns)
+            waits[queued.resource] = Waiting(queued, first.time_ns)
         return waits
 
     def _search_all(self) -> Scan:

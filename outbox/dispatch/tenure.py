@@ -14,6 +14,7 @@ from ..state.codec import (
     CANCEL,
     DISPATCH,
     INTERVENTIONS,
+    PLACE,
     REDO,
     REDRIVE,
     RESOLVE,
@@ -67,7 +68,7 @@ class Tenure:
         """The scans in progress. They advance only at the end of a turn, when :meth:`applied` has seen every entry."""
         self._recorded: list[str] = []
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
-        self._follow_ups = FollowUps(context, self.token.incarnation)
+        self._follow_ups = FollowUps(context, self.token, self._before_cancel)
         self._unrecorded: UnrecordedAttempts | None = None
         self._last_applied = 0
         self._sessions = {name: self._new_session(name) for name in context.resources}
@@ -106,7 +107,7 @@ class Tenure:
             return
         if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
             return  # Wait for cluster time, which is needed to tell which commands were due before the restore.
-        if self.token.incarnation > 1 and self._context.machine.follow_ups:
+        if self.token.incarnation > 1 and self._follow_ups.has_inherited:
             self._follow_ups.enqueue()
             # The earlier incarnation may have executed the waiting follow-ups too. They can be marked as possibly
             # applied only once they have a log index, so wait for that.
@@ -119,6 +120,13 @@ class Tenure:
         else:
             self._context.late.propose(self._context.node_loop)
         self._scans.add(self._scan_inherited(self._unrecorded))
+
+    def _before_cancel(self, command: CommandRecord) -> None:
+        """After a restore, a state machine's cancellation can come before the scan that marks the commands."""
+        if self._unrecorded is None:
+            UnrecordedAttempts(self._context, self.token, lambda _: None).mark_if_inherited(command)
+        else:
+            self._unrecorded.before_cancel(command)
 
     def _scan_inherited(self, unrecorded: UnrecordedAttempts) -> Scan:
         yield from unrecorded.scan()
@@ -225,7 +233,7 @@ class Tenure:
         if session is None:
             return
         has_queue = session.filled or session.filling
-        affects_queue = kind in INTERVENTIONS or session.dispatcher.queue.has_blocked_lanes
+        affects_queue = kind in INTERVENTIONS or kind == PLACE or session.dispatcher.queue.has_blocked_lanes
         for command in commands if affects_queue else [each for each in commands if each.state is _IN_DOUBT]:
             if has_queue and kind in (REDRIVE, REDO):
                 session.dispatcher.queue.redriven(command, offer=session.filled)

@@ -96,6 +96,10 @@ class UnrecordedAttempts:
                 cancel = Cancel(each.operation_id, self._token, False, "cancelled before the restore")
                 propose(self._context.node_loop, cancel)
 
+    def mark_if_inherited(self, command: CommandRecord) -> None:
+        if self._start.inherited(command):
+            self._mark([command])
+
     def mark_late(self, commands: list[CommandRecord]) -> None:
         """Mark those of these commands that have been due, although this incarnation has submitted them."""
         self._read_back.update(each.index for each in commands)

@@ -116,6 +116,8 @@ class Facts:
     cluster_id: str = ""
     catching_up: bool = False
     """Whether a new leader has yet to apply its log, or to measure the progress of its commands."""
+    enqueued_needs_upgrade: bool = False
+    """Whether what a state machine has enqueued waits for a higher feature level."""
     time_error_ns: int = 0
     """How far cluster time is ahead of the clocks, or (negative) behind them, if the leader cannot correct that."""
     resources: Mapping[str, ResourceFacts] = field(default_factory=dict)

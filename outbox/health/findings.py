@@ -124,6 +124,9 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
         message = f"cluster time is {-error_s:,} s behind the clock, so scheduled commands run late"
         remedy = "correct the clock; if it is right, restart the node or run:  fencepost cluster step-down"
         yield found(Severity.DEGRADED, "clock", message, remedy)
+    if facts.enqueued_needs_upgrade:
+        message = "the commands that the state machine has enqueued wait for a higher feature level"
+        yield found(Severity.DEGRADED, "stalled", message, "fencepost cluster upgrade")
     if facts.catching_up:
         yield found(Severity.NOTICE, "starting", "the new leader has not examined its commands yet")
     for name, resource in facts.resources.items():

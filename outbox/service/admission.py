@@ -6,12 +6,14 @@ Only the leader makes this check, before it proposes. Nothing is replicated, so 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 
 from ..state.backlog import Backlog
 from ..state.backlog_limits import Limits
 from ..state.codec import Command
+from ..state.on_end import MACHINE
 from ..state.state import OutboxState
 
 UNDEFINED_NAMES_MAX = 1000
@@ -40,6 +42,9 @@ class _Room:
 
 _Reservation = dict[_Pool, _Room]
 
+Demand = Mapping[tuple[str, str, bool], tuple[int, int]]
+"""The commands and bytes that a proposal is expected to enqueue, by resource, effect and whether they are scheduled."""
+
 
 class Admission:
     """Enforces the limits on unfinished commands. ``limits(name)`` is None for a resource that is not defined here."""
@@ -57,6 +62,8 @@ class Admission:
         """
         self.refused: Counter[str] = Counter()
         """The number of commands refused since the node started, by resource or :data:`UNDEFINED`."""
+        self.demand_of_endings: Callable[[], Demand] = dict
+        """What the state machine enqueues when it gets an ending."""
 
     def admit(self, keys: Sequence[object], commands: list[Command | None], now_ns: int) -> dict[int, str]:
         """Reserve capacity for a frame's commands until :meth:`release`. Returns the reasons for refusals, by position.
@@ -96,6 +103,32 @@ class Admission:
             self.refused[name] += 1
             if command.lane:
                 stopped[resource, command.lane] = reason
+        return self._reserve(keys, reservation, refusals)
+
+    def admit_proposals(self, keys: Sequence[object], demands: Sequence[Demand]) -> dict[int, str]:
+        """As :meth:`admit`, for proposals. One passes if each resource that it feeds has any room left."""
+        reservation: _Reservation = {}
+        refusals: dict[int, str] = {}
+        found: dict[tuple[str, str, bool], tuple[str, _Room, str]] = {}
+        for key in dict.fromkeys(chain.from_iterable(demands)):
+            name, scheduled = key[0] if self._limits(key[0]) else UNDEFINED, key[2]
+            room = reservation.setdefault((name, scheduled), self._room(name, scheduled))
+            found[key] = name, room, self._target_reason(key[:2])
+        for position, demand in enumerate(demands):
+            for key in demand:
+                name, room, reason = found[key]
+                if reason or room.taken >= room.commands or room.taken_bytes >= room.payload_bytes:
+                    refusals[position] = reason or self._reason(key[0], key[2], room)
+                    self.refused[name] += 1
+                    break
+            else:
+                for key, (commands, payload_bytes) in demand.items():
+                    room = found[key][1]
+                    room.taken += commands
+                    room.taken_bytes += payload_bytes
+        return self._reserve(keys, reservation, refusals)
+
+    def _reserve(self, keys: Sequence[object], reservation: _Reservation, refusals: dict[int, str]) -> dict[int, str]:
         last = next((at for at in reversed(range(len(keys))) if at not in refusals), None)
         if last is not None:
             self._reservations[id(keys[last])] = reservation
@@ -129,9 +162,11 @@ class Admission:
             if (on_end := self._state.on_end.get(effect)) is None:
                 break
             effect = (on_end.resource, on_end.effect)
-            room = self._due_room(on_end.resource)
-            if room.commands <= 0 or room.payload_bytes <= 0:
-                return on_end.resource
+            beyond = self.demand_of_endings() if on_end.resource == MACHINE else ()
+            for name in (on_end.resource, *(key[0] for key in beyond)):
+                room = self._due_room(name)
+                if room.commands <= 0 or room.payload_bytes <= 0:
+                    return name
         return ""
 
     def _target_reason(self, effect: tuple[str, str]) -> str:
@@ -165,6 +200,9 @@ class Admission:
             if backlog := self._state.backlogs.get(each):
                 commands += backlog.scheduled if scheduled else len(self._state.pending[each]) - backlog.scheduled
                 payload_bytes += backlog.scheduled_bytes if scheduled else backlog.payload_bytes
+        for (each, is_scheduled), (count, size) in self._state.unplaced.commands.items():
+            if is_scheduled == scheduled and (each if self._limits(each) else UNDEFINED) == name:
+                commands, payload_bytes = commands + count, payload_bytes + size
         return commands, payload_bytes
 
     def _reason(self, resource: str, scheduled: bool, room: _Room) -> str:

@@ -283,9 +283,11 @@ class _ClientSink(ProposalSink):
         self._service = service
 
     def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
+        self._service.admission.release(keys)
         self._service.refused(keys, code, leader)
 
     def applied(self, keys: Sequence[Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self._service.admission.release(keys)
         answers = self._service._answers
         for (connection, request_id, _), entry, result in zip(keys, entries, results, strict=True):
             body = result if type(result) is bytes else b""
@@ -293,28 +295,18 @@ class _ClientSink(ProposalSink):
             answers[connection].append(new_tuple(Answer, fields))
 
     def lost(self, keys: Sequence[Key]) -> None:
+        self._service.admission.release(keys)
         keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[Key]) -> None:
+        self._service.admission.release(keys)
         keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
         self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
 
 
 class _SubmissionSink(_ClientSink):
     """Answers submissions of commands, at the stage that each client chose to wait for."""
-
-    def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
-        self._service.admission.release(keys)
-        super().refused(keys, code, leader)
-
-    def lost(self, keys: Sequence[Key]) -> None:
-        self._service.admission.release(keys)
-        super().lost(keys)
-
-    def unknown(self, keys: Sequence[Key]) -> None:
-        self._service.admission.release(keys)
-        super().unknown(keys)
 
     def accepted(self, keys: Sequence[Key], first_index: int, term: int) -> None:
         for index, (connection, request_id, wait) in enumerate(keys, first_index):

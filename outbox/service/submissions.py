@@ -30,7 +30,7 @@ from ..state.retention import is_expired
 from ..state.revival import may_be_revived
 from ..state.tables import ID_PARTS
 from ..status import Cause
-from .admission import Admission
+from .admission import Admission, Demand
 from .answers import ClientAnswers, Key, expired_error
 
 LANE_READS_MAX = 256
@@ -76,6 +76,8 @@ class ClientService(ClientAnswers):
         """
         self.admits_proposal: Callable[[bytes], bool] = lambda data: True
         """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
+        self.demands_of: Callable[[list[bytes]], Sequence[Demand]] = lambda proposals: ()
+        """What each of these proposals is expected to enqueue; empty if the machine has never enqueued anything."""
         self.halt: Callable[[], Cause | None] = lambda: None
         """Why this log may be given up for another one, which would lose the writes that it acknowledges now."""
         self.may_halt: Callable[[], bool] = lambda: False
@@ -173,13 +175,18 @@ class ClientService(ClientAnswers):
                 refusals = dict.fromkeys(range(len(keys)), f"the cluster has halted: {halt.message}")
             else:
                 refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
-            for position, reason in refusals.items():
-                self.answer_all([keys[position]], AnswerStatus.RETRY, "BUSY", reason)
-            if refusals:
-                keys = [key for position, key in enumerate(keys) if position not in refusals]
-                data = [body for position, body in enumerate(data) if position not in refusals]
+            keys, data = self._without(refusals, keys, data)
         if keys:
             self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
+
+    def _without(self, refusals: dict[int, str], keys: list[Key], data: list[bytes]) -> tuple[list[Key], list[bytes]]:
+        """Answer the refused requests, and return the others."""
+        for position, reason in refusals.items():
+            self.answer_all([keys[position]], AnswerStatus.RETRY, "BUSY", reason)
+        if refusals:
+            keys = [key for position, key in enumerate(keys) if position not in refusals]
+            data = [body for position, body in enumerate(data) if position not in refusals]
+        return keys, data
 
     def _check_level(self, command: Command) -> bool:
         """Check a command that has metadata while the cluster's feature level is too low for metadata.
@@ -255,8 +262,11 @@ class ClientService(ClientAnswers):
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys and self._loop.raft.role is _LEADER and (halt := self.halt()):
             self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"the cluster has halted: {halt.message}")
-        elif keys:
-            self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
+        else:
+            if self._loop.raft.role is _LEADER and any(demands := self.demands_of(data)):
+                keys, data = self._without(self.admission.admit_proposals(keys, demands), keys, data)
+            if keys:
+                self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
         self._turn_or_flush()
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import attrgetter
 
+from .codec import Enqueued
 from .command_state import CommandState
 from .record import CommandRecord
 
@@ -99,3 +100,23 @@ class Backlog:
         return sorted(
             [each for each in self.attempted.values() if each.state is state], key=attrgetter("lane_position")
         )
+
+
+@dataclass(slots=True)
+class Unplaced:
+    """Totals over what a state machine has enqueued, for as long as that waits among the follow-ups."""
+
+    commands: dict[tuple[str, bool], tuple[int, int]] = field(default_factory=dict)
+    """The number of commands and their payload bytes, by resource and by whether they are scheduled."""
+    cancellations: dict[str, int] = field(default_factory=dict)
+    """The number of cancellations, by operation id."""
+
+    def count(self, enqueued: Enqueued, sign: int) -> None:
+        if enqueued.cancels:
+            if count := self.cancellations.pop(enqueued.id, 0) + sign:
+                self.cancellations[enqueued.id] = count
+            return
+        key = enqueued.resource, enqueued.not_before_ns > enqueued.time_ns
+        count, size = self.commands.pop(key, (0, 0))
+        if count + sign:
+            self.commands[key] = count + sign, size + sign * len(enqueued.payload)

@@ -42,6 +42,7 @@ RETRY = 16
 LOSSES = 17
 ABANDON = 18
 REDO = 19
+PLACE = 20
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -256,6 +257,38 @@ class Enqueue(NamedTuple):
     result_is_json: bool = False
 
 
+class Enqueued(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A command or a cancellation from the application's state machine. The first four fields say where it is from."""
+
+    index: int
+    number: int
+    """Counts from 0 within the entry. With ``index``, it is the item's *position*."""
+    term: int
+    time_ns: int
+    id: str
+    resource: str = ""
+    effect: str = ""
+    lane: str = ""
+    payload: bytes = b""
+    not_before_ns: int = 0
+    deadline_ns: int = 0
+    metadata: dict[str, str] = {}
+    error: str = ""
+    """Why the command is invalid. It then becomes a dead letter."""
+    cancels: bool = False
+
+
+class Place(NamedTuple):
+    """Takes ``enqueued`` from the queue of follow-ups, and gives a command this entry's log index. From level 6.
+
+    It counts only in ``term``, and only if the last item that was taken had the position ``previous``.
+    """
+
+    term: int
+    previous: tuple[int, int]
+    enqueued: Enqueued
+
+
 class Losses(NamedTuple):
     """Records, accepts or ends losses of the source or resource ``name``. Needs feature level 6."""
 
@@ -330,6 +363,7 @@ OutboxEntry = (
     | Losses
     | Abandon
     | Redo
+    | Place
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -353,6 +387,7 @@ _KIND_OF: dict[type, int] = {
     Losses: LOSSES,
     Abandon: ABANDON,
     Redo: REDO,
+    Place: PLACE,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -381,6 +416,7 @@ UNTIMED_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes])
 UNTIMED_ROW_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes, Literal[0], Literal[0], None, bytes])
 _PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
     **_DECODERS,
+    _HEADS[PLACE]: msgspec.msgpack.Decoder(tuple[int, tuple[int, int], Enqueued]),
     _HEADS[DISPATCH]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int]]]),
     _HEADS[OUTCOME]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int, int, bytes, str, int]]]),
 }
@@ -419,7 +455,7 @@ def unknown_entry(what: str) -> UnknownEntry:
 def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
     """Decode a committed entry. Raises :class:`UnknownEntry`, after which the node must stop and not skip the entry.
 
-    With ``plain``, dispatch and outcome entries and their rows are returned as plain tuples, which is faster.
+    With ``plain``, the most frequent entries and their rows are returned as plain tuples, which is faster.
     """
     decoder = (_PLAIN_DECODERS if plain else _DECODERS).get(data[:2])
     if decoder is None:
@@ -457,13 +493,13 @@ def decode_submission(data: bytes) -> Command:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CommandInvalid(f"submission cannot be decoded: {error}") from error
     # The leader does not parse payloads. If a client submits an invalid payload, the command fails when it is executed.
-    _check_sizes(command)
+    check_sizes(command)
     return command
 
 
 def check_command(command: Command) -> None:
     """Raise :class:`CommandInvalid` unless the names, sizes (bytes of UTF-8) and payload are within their limits."""
-    _check_sizes(command)
+    check_sizes(command)
     if (metadata := command.metadata) is not NO_METADATA:
         check_metadata(metadata)
     try:
@@ -474,7 +510,8 @@ def check_command(command: Command) -> None:
         raise CommandInvalid(f"the payload is {type(command.payload).__name__}, not bytes") from None
 
 
-def _check_sizes(command: Command) -> None:
+def check_sizes(command: Command) -> None:
+    """The part of :func:`check_command` that reads neither the payload nor the metadata."""
     operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
     names = operation_id + resource + effect + lane if operation_id and resource and effect else ""
     # Fast path: if the four names together are short, printable ASCII, they need not be checked one by one.
@@ -487,7 +524,7 @@ def _check_sizes(command: Command) -> None:
         raise CommandInvalid(f"operation id {operation_id!r} has the form that is reserved for follow-ups")
     if len(payload) > PAYLOAD_BYTES_MAX:
         raise CommandInvalid(
-            f"payload of {len(command.payload)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
+            f"payload of {len(payload)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
             next_step="store the bulk elsewhere and submit a reference to it",
         )
     if not_before_ns or deadline_ns:

@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from ...base.values import InvalidValue, parse
 from ...raft.core.entry import Entry
 from .bookkeeping import HISTORY_ROWS_MAX, drop_loss, put_loss
-from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
+from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, Enqueued, digest_fields
 from .command_state import CommandState
+from .enqueued import record_of
 from .lifecycle import SubmitResult
 from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, IN_LANE_LEVEL, OnEndInLane, by_effect, is_follow_up_id
@@ -195,9 +196,10 @@ def enqueue_entry(follow_up: FollowUp) -> Enqueue:
 
 
 def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | None:
-    if not state.follow_ups or enqueue.follow_up_id not in ("", next(iter(state.follow_ups))):
+    follow_up = next((each for each in state.follow_ups.values() if isinstance(each, FollowUp)), None)
+    if follow_up is None or enqueue.follow_up_id not in ("", follow_up.id):
         return None
-    _, follow_up = state.follow_ups.popitem(last=False)
+    del state.follow_ups[follow_up.id]
     command = _command_of(state, follow_up, enqueue if enqueue.follow_up_id else enqueue_entry(follow_up), entry.index)
     while command.operation_id in state.commands:
         # The id is taken. Clients may no longer submit ids in the form of a follow-up's, but earlier versions allowed
@@ -229,10 +231,12 @@ def _command_of(state: OutboxState, follow_up: FollowUp, enqueue: Enqueue, index
 
 
 def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
-    """The command with this id, for display. It may be a follow-up that has no index yet."""
+    """The command with this id, for display. It may still wait for its index."""
     follow_up = state.follow_ups.get(operation_id)
     if follow_up is None:
         return state.commands.get(operation_id)
+    if isinstance(follow_up, Enqueued):
+        return state.commands.get(operation_id) or record_of(follow_up)
     return _command_of(state, follow_up, enqueue_entry(follow_up))
 
 
@@ -292,12 +296,15 @@ def _payload_of(follow_up: FollowUp, enqueue: Enqueue, level: int) -> bytes:
     """The follow-up's JSON payload.
 
     If the payload would be too large, the request or the result or both are set to null, and named in ``omitted``.
-    From feature level 5, that also names a result which the command itself could not keep.
+    From feature level 5, that also names a result which the command itself could not keep, and from level 6 such a
+    request.
     """
     request = _embedded(follow_up.request, is_json=enqueue.request_is_json)
     result = _embedded(follow_up.result, is_json=enqueue.result_is_json)
     for omitted in ((), ("request",), ("result",), ("request", "result")):
         if follow_up.result == OMITTED_RESULT and level >= 5 and "result" not in omitted:
+            continue
+        if follow_up.request == OMITTED_RESULT and level >= 6 and "request" not in omitted:
             continue
         fields = {
             "command_id": follow_up.command_id,

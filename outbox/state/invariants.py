@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sized
 from itertools import pairwise
 from typing import TypeVar
 
-from .backlog import Backlog
+from .backlog import Backlog, Unplaced
+from .codec import Enqueued
 from .command_state import CommandState
 from .record import FINAL, TERMINAL, CommandRecord
 from .state import OutboxState
@@ -52,8 +53,14 @@ def _archive_violations(state: OutboxState, archived: list[CommandRecord]) -> It
 def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
     """Check that the lookup tables match the commands. Loading a snapshot rebuilds the tables from the commands."""
     in_order = list(state.by_id.values())
-    if state.level < 3 and (state.on_end or state.follow_ups):
+    enqueued = [each for each in state.follow_ups.values() if isinstance(each, Enqueued)]
+    if state.level < 3 and (state.on_end or len(state.follow_ups) > len(enqueued)):
         yield "follow-ups below feature level 3"
+    unplaced = Unplaced()
+    for waiting in enqueued:
+        unplaced.count(waiting, 1)
+    if unplaced != state.unplaced:
+        yield "unplaced does not agree with the queue of follow-ups"
     if [command.index for command in in_order] != sorted({command.index for command in in_order}):
         yield "commands are not in log order, or two share an index"
     if {command.index: command for command in in_order} != state.by_index:

@@ -15,7 +15,7 @@ from .loss_table import CommandLoss, LossStatus, Lost
 from .operator_requests import apply_cancel, run_again
 from .record import CommandRecord
 from .revival import revive
-from .state import OutboxState
+from .state import FollowUp, OutboxState
 from .state_digest import follow_up_hash, kept_row_hash, sum_of
 from .transitions import TRANSITIONS, Trigger
 
@@ -55,7 +55,8 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
         loss = state.losses.by_id[Lost.ROW].get(name)
         if loss is None or loss.status is not LossStatus.OPEN:
             continue
-        if waiting := state.follow_ups.pop(name, None):
+        if isinstance(waiting := state.follow_ups.get(name), FollowUp):
+            del state.follow_ups[name]
             state.hash_sum = sum_of(state.hash_sum - follow_up_hash(waiting))
             drop_loss(state, loss)
         else:

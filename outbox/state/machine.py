@@ -15,7 +15,7 @@ from google_crc32c import extend as crc_extend
 
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
-from . import codec, follow_ups, lifecycle, losses, operator_requests, retention, uncertainty
+from . import codec, enqueued, follow_ups, lifecycle, losses, operator_requests, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
@@ -25,6 +25,8 @@ from .state_digest import digest_of
 __all__ = ["Expired", "OutboxMachine", "SubmitResult"]
 
 _NEVER = 1 << 64
+_ENDING_NOTHING = (codec.DISPATCH, codec.PLACE)
+"""Like a submission, these entries give the retention nothing new to forget."""
 _data = attrgetter("data")
 
 _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
@@ -44,6 +46,7 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.UNCERTAIN: uncertainty.apply_uncertain,
     codec.DEFINITIONS: follow_ups.apply_definitions,
     codec.ENQUEUE: follow_ups.apply_enqueue,
+    codec.PLACE: enqueued.apply_place,
     codec.LOSSES: losses.apply_losses,
     codec.ABANDON: losses.apply_abandon,
     codec.REDO: losses.apply_redo,
@@ -85,12 +88,16 @@ class OutboxMachine(OutboxState):
             self.last_applied = entry.index
             if entry.time_ns > self.cluster_time_ns:
                 self.cluster_time_ns = entry.time_ns
-            if not submission and entry.data[1] != codec.DISPATCH:
+            if not submission and entry.data[1] not in _ENDING_NOTHING:
                 due_ns = retention.next_due_ns(self) or _NEVER
             if due_ns <= self.cluster_time_ns:
                 retention.forget_old(self)
                 due_ns = retention.next_due_ns(self) or _NEVER
         return results
+
+    def take(self, commands: Iterable[codec.Enqueued]) -> None:
+        """Queue what the application's state machine has enqueued. Call this as part of applying its entry."""
+        enqueued.add_enqueued(self, commands)
 
     def level_raised(self, level: int, index: int) -> None:
         if self.level < 3 <= level:

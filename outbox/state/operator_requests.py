@@ -12,6 +12,7 @@ from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_ent
 from .command_state import CommandState
 from .corrections import correct_result
 from .follow_ups import overtaken_by
+from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
 from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amend, may_be_revived, revive
 from .state import OutboxState
@@ -91,7 +92,7 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Co
     command = state.commands.get(redrive.operation_id)
     if command is None or command.state not in TRANSITIONS[Trigger.REDRIVE] or overtaken_by(state, command):
         return []
-    if redrive.unless_cancelled and command.cancel_ns:
+    if (redrive.unless_cancelled and command.cancel_ns) or was_invalid(command.receipt):
         return []
     if command.state is _DEAD:
         del state.dead[command.resource][command.index]

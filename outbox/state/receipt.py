@@ -1,4 +1,7 @@
-"""A receipt says which row of a source a command was taken from, and when. It is stored with the command."""
+"""A receipt is stored with a command, and says where it is from: a row of a source, or an entry of a state machine.
+
+The two kinds differ in length.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,22 @@ RECEIPTS_LEVEL = 6
 
 _LAYOUT = Struct(">Iqqd")
 RECEIPT_BYTES = _LAYOUT.size
+_OF_MACHINE = Struct(">Q?")
+machine_receipt: Callable[[int, bool], bytes] = _OF_MACHINE.pack
+"""Encodes the index of the entry that has enqueued a command, and whether the command was invalid."""
+
+
+def is_of_row(receipt: bytes) -> bool:
+    return len(receipt) == RECEIPT_BYTES
+
+
+def enqueuing_entry(receipt: bytes) -> int | None:
+    return _OF_MACHINE.unpack(receipt)[0] if len(receipt) == _OF_MACHINE.size else None
+
+
+def was_invalid(receipt: bytes) -> bool:
+    """Whether a machine's command became a dead letter because it could not be accepted. It must never run."""
+    return len(receipt) == _OF_MACHINE.size and bool(receipt[-1])
 
 
 class Receipt(NamedTuple):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, starmap
 from typing import NamedTuple
 
 import msgspec
@@ -15,7 +15,7 @@ import msgspec
 from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ...raft.core.contents import Contents, Volume, VolumeName
 from .blocks import Block
-from .codec import Activation, Retention
+from .codec import Activation, Enqueued, Retention
 from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
@@ -26,7 +26,8 @@ from .state_digest import command_hash_sum, other_hash_sum, sum_of
 FORMAT_VERSION = 8
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
-Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts and losses."""
+Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses
+and the commands of state machines."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -40,6 +41,7 @@ _ARCHIVE = b"A"
 _ADDITIONS = b"X"
 _BLOCK = b"B"
 _FOLLOW_UP = b"F"
+_ENQUEUED = b"E"
 _LOSSES = b"L"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
@@ -79,6 +81,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     newer_endings: list[tuple[str, str]] = []
     on_end_in_lane: list[tuple[str, str, OnEndInLane]] = []
     losses_changed_ns: int = 0
+    placed: tuple[int, int] | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -124,8 +127,9 @@ class CapturedChunks(Iterator[bytes]):
 
 def _level_chunks(state: OutboxState) -> Iterable[bytes]:
     """The chunks that the feature levels above 1 add between the head and the commands."""
+    follow_ups = starmap(_waiting_chunk, list(state.follow_ups.items()))
     if not state.compact:
-        return ()
+        return follow_ups
     archive = state.archive
     names, loose = [volume.name for volume in archive.volumes], [block.volume for block in archive.loose]
     head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
@@ -141,12 +145,18 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             strengthened=sorted(state.strengthened.items()),
             newer_endings=list(state.newer_endings.items()),
             losses_changed_ns=state.losses.changed_ns,
+            placed=state.placed if any(state.placed) else None,
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
-    follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
     blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
     parts = (table[first : first + COMMANDS_PER_CHUNK] for first in range(0, len(table), COMMANDS_PER_CHUNK))
     return chain(chunks, follow_ups, blocks, (_LOSSES + _ENCODER.encode(part) for part in parts))
+
+
+def _waiting_chunk(key: str, waiting: FollowUp | Enqueued) -> bytes:
+    if isinstance(waiting, FollowUp):
+        return _FOLLOW_UP + _ENCODER.encode(waiting)
+    return _ENQUEUED + _ENCODER.encode((key, waiting))
 
 
 def encode_state(
@@ -204,6 +214,8 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
             _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
         elif kind == _FOLLOW_UP and state.level >= 3:
             _load_follow_up(state, chunk)
+        elif kind == _ENQUEUED:
+            _load_enqueued(state, chunk)
         elif kind == _LOSSES:
             _load_losses(state, chunk)
         elif kind == _COMMANDS:
@@ -266,6 +278,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.fenced_terms, state.strengthened = dict(additions.fenced_terms), dict(additions.strengthened)
     state.newer_endings = dict(additions.newer_endings)
     state.losses.changed_ns = additions.losses_changed_ns
+    state.placed = additions.placed or (0, 0)
     state.purge = additions.purge or Purge()
     state.on_end = by_effect(*additions.on_end, *additions.on_end_in_lane)
     state.incarnations = additions.incarnations
@@ -278,6 +291,15 @@ def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
     except (msgspec.DecodeError, UnicodeError) as error:
         raise _corrupt(f"a follow-up that cannot be decoded: {error}") from error
     state.follow_ups[follow_up.id] = follow_up
+
+
+def _load_enqueued(state: OutboxState, chunk: bytes) -> None:
+    try:
+        key, enqueued = msgspec.msgpack.decode(memoryview(chunk)[1:], type=tuple[str, Enqueued])
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"a state machine's command that cannot be decoded: {error}") from error
+    state.follow_ups[key] = enqueued
+    state.unplaced.count(enqueued, 1)
 
 
 def _load_losses(state: OutboxState, chunk: bytes) -> None:

@@ -8,9 +8,9 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from .archive import Archive
-from .backlog import Backlog
+from .backlog import Backlog, Unplaced
 from .capture import Captures
-from .codec import Activation, Election, Retention
+from .codec import Activation, Election, Enqueued, Retention
 from .command_state import CommandState
 from .loss_table import LossTable
 from .on_end import AnyOnEnd
@@ -118,8 +118,11 @@ class OutboxState:
         """The ``on_end`` definitions in force, by resource and effect."""
         self.incarnations: list[tuple[int, int]] = []
         """(log index, incarnation) of the first entry in which each incarnation recorded ``on_end`` definitions."""
-        self.follow_ups: OrderedDict[str, FollowUp] = OrderedDict()
-        """The follow-ups that wait for a log index, by id, oldest first."""
+        self.follow_ups: OrderedDict[str, FollowUp | Enqueued] = OrderedDict()
+        """What waits for a log index, by id, oldest first: follow-ups, and what a state machine has enqueued."""
+        self.unplaced = Unplaced()
+        self.placed = (0, 0)
+        """The position of the state machine's last command or cancellation that has left that queue."""
         self.losses = LossTable()
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)

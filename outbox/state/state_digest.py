@@ -20,7 +20,7 @@ import google_crc32c
 import msgspec
 
 from ...base.token import FencingToken
-from .codec import Activation, Retention
+from .codec import Activation, Enqueued, Retention
 from .command_state import CommandState
 from .loss_table import CommandLoss
 from .record import CommandRecord, HistoryRow
@@ -101,8 +101,11 @@ def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retenti
     return crc * crc
 
 
-def follow_up_hash(follow_up: FollowUp) -> int:
-    crc = _crc_of(b"FollowUp" + _encode_sorted(follow_up))
+def follow_up_hash(follow_up: FollowUp | Enqueued) -> int:
+    if type(follow_up) is Enqueued:  # Its other fields may depend on this node's definitions.
+        crc = _crc_of(_encode((follow_up.index, follow_up.number, follow_up.id, follow_up.cancels)))
+    else:
+        crc = _crc_of(b"FollowUp" + _encode_sorted(follow_up))
     return crc * crc
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
+from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, TypeVar, overload
 from uuid import UUID
 
@@ -15,11 +16,14 @@ from ...base.foreign import check_models_kept, is_lazy_text
 from ...base.values import dumps, encode, plain, typed, typed_decoder
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
-from ...outbox.state.on_end import AnyOnEnd, OnEnd, OnEndInLane
+from ...outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane
 from ...resources.common.on_end import parse_states
 from ...resources.python.handler import check_result
+from ..embedding.enqueuing import add_command
+from ..embedding.protocols import ApplyContext
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
+from .ending import Ending
 
 if TYPE_CHECKING:
     from .outbox import Outbox
@@ -31,6 +35,8 @@ Result = TypeVar("Result")
 
 Function = Callable[[EffectContext, P], R] | Callable[[EffectContext, P, Any], R]
 """A handler. The third argument is the transaction, if its resource provides one."""
+ToMachine = Callable[[Ending[Any, Any]], object]
+"""A class or function that makes a command of the state machine from an ending."""
 
 
 class Effect(Generic[P, R]):
@@ -47,7 +53,7 @@ class Effect(Generic[P, R]):
         retry: RetryPolicy | None = None,
         timeout_s: float | None = None,
         query: Callable[[EffectContext, P], Any] | None = None,
-        on_end: Effect[Any, Any] | OnEnd | None = None,
+        on_end: Effect[Any, Any] | OnEnd | ToMachine | None = None,
         on_end_in_lane: bool = False,
     ) -> None:
         """Raises :class:`ConfigurationError` for non-JSON types. ``function`` is None if ``Outbox.declare`` is used."""
@@ -58,6 +64,9 @@ class Effect(Generic[P, R]):
         self.retry = retry
         self.timeout_s = timeout_s
         self.on_end: AnyOnEnd | None = None
+        self._to_machine: Callable[[bytes], object] | None = None
+        if callable(on_end) and not isinstance(on_end, Effect):
+            self._to_machine, on_end = _from_ending(name, on_end, payload, result), OnEnd(MACHINE, f"{resource}.{name}")
         if on_end is not None:
             target = _checked_on_end(name, on_end)
             self.on_end = OnEndInLane(*target) if on_end_in_lane else target
@@ -93,8 +102,11 @@ class Effect(Generic[P, R]):
         deadline: datetime | timedelta | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> str:
-        """:func:`enqueue` a command of this effect. Raises :class:`CommandInvalid` if the payload does not fit."""
-        command = connection, self.resource, self.name, self._encode(payload, post_init=True)
+        """:func:`enqueue` a command of this effect. A payload that does not fit its type makes the command invalid."""
+        if isinstance(connection, ApplyContext):
+            options = id, lane, not_before, deadline, metadata
+            return add_command(connection, self.resource, self.name, self._encode, payload, *options)
+        command = connection, self.resource, self.name, self._encode(payload)
         operation_id = enqueue(*command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata)
         if check := self._outbox and self._outbox._first_enqueue_check():
             run(connection, check)
@@ -112,7 +124,7 @@ class Effect(Generic[P, R]):
         metadata: Mapping[str, str] | None = None,
     ) -> str:
         """:meth:`enqueue` for the connections that :func:`enqueue_async` takes."""
-        command = connection, self.resource, self.name, self._encode(payload, post_init=True)
+        command = connection, self.resource, self.name, self._encode(payload)
         operation_id = await enqueue_async(
             *command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata
         )
@@ -126,7 +138,7 @@ class Effect(Generic[P, R]):
         """Encode as canonical JSON. Raises :class:`CommandInvalid` if the payload does not match its type."""
         return self._encode(payload, post_init=False)  # Existing programs may rely on what __post_init__ changes.
 
-    def _encode(self, payload: P, *, post_init: bool) -> bytes:
+    def _encode(self, payload: P, *, post_init: bool = True) -> bytes:
         try:
             if isinstance(self.payload, type) and self.payload is not Any and not _is_typed_dict(self.payload):
                 _check_instance(self.payload, payload)
@@ -209,6 +221,22 @@ class InferringDefiner(Protocol[Request, Result]):
 
     @overload
     def __call__(self, function: Function[Request, Awaitable[Result] | Result], /) -> Effect[Request, Result]: ...
+
+
+def _from_ending(name: str, make: ToMachine, payload: Any, result: Any) -> Callable[[bytes], object]:
+    """A function from a follow-up's payload to the machine's command. The ending has the types of its effect."""
+    try:
+        inspect.signature(make).bind(None)
+        fits = not inspect.iscoroutinefunction(make)
+    except (TypeError, ValueError):
+        fits = False
+    if not fits:
+        raise ConfigurationError(
+            f"effect {name!r}: on_end must be an effect, or make a command of the state machine",
+            next_step="for a command, pass a class or a plain function that takes an Ending as its only argument",
+        )
+    decoder = cache(lambda: typed_decoder(Ending[payload, result]))
+    return lambda data: make(decoder().decode(data))
 
 
 def _checked_on_end(name: str, on_end: object) -> OnEnd:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import sys
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
@@ -15,9 +16,11 @@ from ...base.errors import ConfigurationError, FencepostError
 from ...base.metadata import check_metadata
 from ...base.times import Duration, moment_ns
 from ...base.tracing import current_trace
+from ...base.values import json_or_text
 from ...outbox.handlers import EffectContext
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ...outbox.state.on_end import OnEnd
+from ...outbox.state.record import CommandRecord
 from ...outbox.status import Finding, Health, HealthState, Paused, Severity
 from ...resources.python.handler import check_callable
 from ...transport.client.command import id_text
@@ -30,7 +33,7 @@ from ..sources.sqlite_unread import check_file
 from .annotations import check_type, payload_type_of, result_type_of
 from .database.resource import check_handler
 from .definitions import Retry
-from .effects import Definer, Effect, InferringDefiner
+from .effects import Definer, Effect, InferringDefiner, ToMachine
 from .ending import Ending
 from .handle import Handle
 from .resources import OutboxResources
@@ -64,7 +67,7 @@ class Outbox(OutboxResources):
         payload: type[P],
         retry: Retry | None = ...,
         query: Callable[[EffectContext, P], Any] | None = ...,
-        on_end: Effect[Any, Any] | OnEnd | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | ToMachine | None = ...,
         on_end_in_lane: bool = ...,
         timeout_s: Duration | None = ...,
         timeout: Duration | None = ...,
@@ -78,7 +81,7 @@ class Outbox(OutboxResources):
         resource: str,
         retry: Retry | None = ...,
         query: Callable[[EffectContext, Any], Any] | None = ...,
-        on_end: Effect[Ending[P, R], Any] | Effect[dict[str, Any], Any] | OnEnd | None = ...,
+        on_end: Effect[Ending[P, R], Any] | Effect[dict[str, Any], Any] | OnEnd | ToMachine | None = ...,
         on_end_in_lane: bool = ...,
         timeout_s: Duration | None = ...,
         timeout: Duration | None = ...,
@@ -92,7 +95,7 @@ class Outbox(OutboxResources):
         payload: Any = _INFERRED,
         retry: Retry | None = None,
         query: Callable[[EffectContext, Any], Any] | None = None,
-        on_end: Effect[Any, Any] | OnEnd | None = None,
+        on_end: Effect[Any, Any] | OnEnd | ToMachine | None = None,
         on_end_in_lane: bool = False,
         timeout_s: Duration | None = None,
         timeout: Duration | None = None,
@@ -111,6 +114,7 @@ class Outbox(OutboxResources):
 
         ``on_end`` is the effect that receives an :class:`Ending` whenever a command of this effect ends. With
         ``on_end_in_lane``, the follow-ups of one lane run one at a time, in the order in which their commands ended.
+        To give the endings to the state machine, pass a class or function that makes its command from an ``Ending``.
 
         Raises :class:`ConfigurationError`.
         """
@@ -157,7 +161,7 @@ class Outbox(OutboxResources):
         resource: str,
         payload: type[P],
         retry: Retry | None = ...,
-        on_end: Effect[Any, Any] | OnEnd | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | ToMachine | None = ...,
         on_end_in_lane: bool = ...,
     ) -> Effect[P, Any]: ...
 
@@ -170,7 +174,7 @@ class Outbox(OutboxResources):
         payload: type[P],
         result: type[R],
         retry: Retry | None = ...,
-        on_end: Effect[Any, Any] | OnEnd | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | ToMachine | None = ...,
         on_end_in_lane: bool = ...,
     ) -> Effect[P, R]: ...
 
@@ -182,7 +186,7 @@ class Outbox(OutboxResources):
         payload: type[P],
         result: Any = Any,
         retry: Retry | None = None,
-        on_end: Effect[Any, Any] | OnEnd | None = None,
+        on_end: Effect[Any, Any] | OnEnd | ToMachine | None = None,
         on_end_in_lane: bool = False,
     ) -> Effect[P, Any]:
         """Declare the types of an effect that its resource implements, such as SQL in the configuration file.
@@ -313,12 +317,23 @@ class Outbox(OutboxResources):
 
     # -- for the node -------------------------------------------------------------------------------
 
+    def _copy(self) -> Outbox:
+        """An outbox with the same definitions, for another node of this process."""
+        twin = copy.copy(self)
+        twin._submitter = twin._owner_loop = twin._take_in = None
+        return twin
+
     def _bind(self, submitter: Submissions) -> None:
         """Raises :class:`ConfigurationError` if the outbox is bound to another node."""
         if self._submitter is not None:
             raise ConfigurationError("the outbox belongs to another node", next_step="create one for each node")
         self._submitter = submitter
         self._owner_loop = OwnerLoop()
+        submitter.awaited.decode = self._decode_result
+
+    def _decode_result(self, command: CommandRecord) -> Any:
+        effect = self._effects.get(command.resource, {}).get(command.effect)
+        return json_or_text(command.result) if effect is None else effect.decode_result(command.result)
 
     def _release(self, submitter: Submissions) -> None:
         """Allow another node to bind this outbox."""

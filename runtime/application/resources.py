@@ -18,6 +18,7 @@ from ...base.times import Duration, duration_ns
 from ...outbox.dispatch.definition import Definition
 from ...outbox.resource import Guarantee, Resource
 from ...outbox.state.backlog_limits import Limits
+from ...outbox.state.on_end import MACHINE
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.python.around import AroundHook
 from ...resources.python.runner import HandlerRunner
@@ -25,6 +26,7 @@ from ...resources.sqlite.effect import SqliteEffect
 from ...resources.sqlite.settings import Settings as SqliteSettings
 from ..config.extensions import Declared, Extensions
 from ..config.settings import NodeConfiguration
+from ..embedding.endings import MachineResource
 from ..embedding.submitting import Submissions
 from ..sources.settings import SourceSettings
 from .database.resource import DatabaseResource
@@ -48,6 +50,12 @@ A = TypeVar("A", bound=AroundHook)
 _LIMITS = Limits()
 
 
+class _Host:
+    """What the node offers to handlers. The copies of an outbox share it, because they share the resources."""
+
+    threads = True
+
+
 class OutboxResources:
     """The base of :class:`Outbox`, which adds the definition of effects and the calls to a running node."""
 
@@ -60,7 +68,7 @@ class OutboxResources:
         self._connects: dict[str, Callable[[], Any]] = {}
         self._around: list[AroundHook] = []
         self._concurrency: dict[str, int] = {}
-        self._threads = True
+        self._host = _Host()
         self._submitter: Submissions | None = None
         self._take_in: Callable[[], Awaitable[None]] | None = None
         """Set by ``Node.single``, which accepts definitions while it runs. In a cluster, the nodes would disagree."""
@@ -113,7 +121,7 @@ class OutboxResources:
         def make(cluster_id: str) -> Resource:
             if name in self._connects:
                 return DatabaseResource(self._database(name), cluster_id)
-            threads = self._threads
+            threads = self._host.threads
             return PythonResource(
                 name,
                 {key: python_effect(effect, threads=threads) for key, effect in self._effects.get(name, {}).items()},
@@ -331,7 +339,7 @@ class OutboxResources:
         with self._lock.get():
             if twice := sorted(set(self._attached) & set(configuration.resources)):
                 raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
-            self._threads = extensions.platform.threads
+            self._host.threads = extensions.platform.threads
             return replace(
                 extensions,
                 resources={
@@ -339,7 +347,8 @@ class OutboxResources:
                     if extensions.revisions.get(name) == self._revisions[name]
                     else self._definition(name, configuration.cluster.id)
                     for name in self._attached
-                },
+                }
+                | self._machine_definition(extensions, configuration),
                 revisions=dict(self._revisions),
                 declared={
                     resource: Declared(
@@ -352,6 +361,23 @@ class OutboxResources:
                 runtime=self._runtime or extensions.runtime,
                 described=self._described(),
             )
+
+    def _machine_definition(self, extensions: Extensions, configuration: NodeConfiguration) -> dict[str, Definition]:
+        """The resource that gives endings to the state machine, if any effect needs it."""
+        effects = [each for effects in self._effects.values() for each in effects.values()]
+        to_command = {each.on_end.effect: each._to_machine for each in effects if each.on_end and each._to_machine}
+        if not to_command:
+            return {}
+        if extensions.machine is None:
+            raise ConfigurationError(
+                f"the on_end of {', '.join(to_command)} is not an effect, and this node has no state machine",
+                next_step="name an effect, or pass the machine:  Node(settings, machine, outbox=outbox)",
+            )
+        if MACHINE in self._attached or MACHINE in configuration.resources:
+            raise ConfigurationError(
+                f"endings for the machine need the name {MACHINE!r}", next_step="rename your resource"
+            )
+        return {MACHINE: Definition(MachineResource(to_command, configuration.cluster.id))}
 
     def _source_settings(self) -> dict[str, SourceSettings]:
         return {name: source_of(name, table) for name, table in self._sources.copy().items()}

@@ -45,6 +45,8 @@ def tables_of(outbox: Outbox, service: Mapping[str, object]) -> tuple[Table, lis
             if attached.guarantee is Guarantee.NAKED or name in outbox._connects:
                 resources[name].pop("batch_limit", None)
             resources[name]["effects"] = {key: _effect(each) for key, each in effects.items()}
+            for effect in (each for each in effects.values() if each._to_machine):
+                left_out.append(f"declare {name}.{effect.name} with its on_end in the program that has the machine")
     return _given(sources=outbox._sources or None, resources=resources or None), left_out
 
 
@@ -71,7 +73,7 @@ def _rate(interval_ns: int) -> str:
 
 
 def _effect(effect: Effect[Any, Any]) -> Table:
-    on_end = effect.on_end
+    on_end = None if effect._to_machine else effect.on_end
     return _given(
         timeout=None if effect.timeout_s is None else format_duration(duration_ns(effect.timeout_s)),
         retry=effect.retry and _retry(effect.retry),

@@ -5,19 +5,33 @@ from __future__ import annotations
 import hashlib
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
 
 from ...base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageError
 from ...base.logs import get_logger
 from ...base.units import SECOND
-from ...outbox.state.codec import Command, check_command
+from ...outbox.service.admission import Demand
+from ...outbox.state.codec import Command, Enqueued, check_command
 from ...raft.core.entry import Entry
 from ...raft.node.apply.machines import CannotApply
 from .codec import Codec, dropped_fields
-from .dedupe import Ids, Remembered
-from .envelope import APPLIED, ApplyResult, Envelope, Status, decode_envelope, decode_version, encode_result, unwrap
+from .dedupe import DELIVERED, Ids, Remembered
+from .envelope import (
+    APPLIED,
+    REJECTED,
+    ApplyResult,
+    Delivery,
+    Envelope,
+    Status,
+    decode_envelope,
+    decode_version,
+    encode_names,
+    encode_result,
+    unwrap,
+)
+from .feeding import ENDINGS, Feeds
 from .program import Program
 from .protocols import AnyMachine, ApplyContext, Digesting, takes_context
 
@@ -35,6 +49,7 @@ WARN_EVERY_NS = 60 * SECOND
 """The least cluster time between two warnings about dropped fields."""
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
+_SKIPPED = "listed in skip_entries"
 _DIGEST = struct.Struct(">BQQQQ")
 _DIGEST_VERSION = 1
 
@@ -58,6 +73,11 @@ class ProposalApplier(Generic[C, R]):
         """Number of commands applied to the application's machine."""
         self.version = 1
         """The cluster's version of the application's machine."""
+        self.enqueued: Sequence[Enqueued] = ()
+        """What the last entry has enqueued."""
+        self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
+        """Takes what an entry has enqueued. It is called on the node's loop, when that applies the entry."""
+        self.feeds = Feeds()
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
@@ -76,7 +96,7 @@ class ProposalApplier(Generic[C, R]):
         """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
         data, dispensable = unwrap(data)
         envelope = decode_envelope(data)
-        if envelope is None:
+        if envelope is None or isinstance(envelope, Delivery):
             raise CommandInvalid("this cluster has a state machine, which only takes commands from Node.propose")
         if envelope.operation_id:
             check_command(Command(envelope.operation_id, "-", "-", "", b""))
@@ -95,16 +115,27 @@ class ProposalApplier(Generic[C, R]):
             )
         return data
 
+    def demands_of(self, proposals: list[bytes]) -> Sequence[Demand]:
+        """What each of these checked proposals is expected to enqueue. A repeat enqueues nothing."""
+        demands: list[Demand] = []
+        for each in map(decode_envelope, proposals) if self.feeds else ():
+            is_new = each is not None and self.ids.find(each.operation_id) is None
+            demands.append(self.feeds.get(type(self.commands.decode(each.command)), {}) if each and is_new else {})
+        return demands
+
     def apply(self, entry: Entry) -> bytes:
         """Return the encoded :class:`ApplyResult`. Raises :class:`CannotApply`, and then leaves the ids unchanged."""
+        self.enqueued = ()
         if not self._tracked_from:
             self._tracked_from = entry.index
         if (version := decode_version(entry.data)) is not None:
             self._raise_version(entry, version)
             return b""
         envelope = decode_envelope(entry.data)
+        if type(envelope) is Delivery:
+            return self._deliver(entry, envelope)
         if envelope is None or self._skips(entry):
-            detail = "not proposed by an embedded node" if envelope is None else "listed in skip_entries"
+            detail = "not proposed by an embedded node" if envelope is None else _SKIPPED
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)
             return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
         operation_id = envelope.operation_id
@@ -125,6 +156,26 @@ class ProposalApplier(Generic[C, R]):
         self.ids.remember(record, envelope.retention)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
 
+    def _deliver(self, entry: Entry, ending: Delivery) -> bytes:
+        endings, name = self.ids.endings, ending.operation_id
+        status, detail, is_new = int(Status.INVALID), "", False
+        if ending.term != entry.term:
+            detail = "its leader was deposed"
+        elif endings.get(name) == DELIVERED:
+            status = APPLIED
+        elif self._skips(entry) or endings.get(name) == ending.position:
+            # The retries are skipped too, or they would stop the cluster again. A redrive is tried.
+            endings[name], detail = ending.position, _SKIPPED
+        else:
+            (status, _, detail), is_new = self._apply(entry, ending), True
+            if status != REJECTED:
+                endings[name] = DELIVERED
+        if not is_new:
+            self._unapplied.append(entry.index)
+        for finished in ending.forget:
+            endings.pop(finished, None)
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, b"", detail))
+
     def _skips(self, entry: Entry) -> bool:
         return entry.index in self._skipped
 
@@ -140,7 +191,9 @@ class ProposalApplier(Generic[C, R]):
     def _migrate(self, entry: Entry, version: int) -> None:
         try:
             if hasattr(self._machine, "migrate"):
-                self._machine.migrate(ApplyContext(entry.index, entry.term, entry.time_ns, version))
+                context = ApplyContext(entry.index, entry.term, entry.time_ns, version)._continuing(self.enqueued)
+                self._machine.migrate(context)
+                self.enqueued = context._close()
         except (StorageError, OSError):
             raise
         except Exception as error:
@@ -156,9 +209,9 @@ class ProposalApplier(Generic[C, R]):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
                 _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
             if self._takes_context:
-                result = self._machine.apply(
-                    ApplyContext(entry.index, entry.term, entry.time_ns, self.version), command
-                )
+                context = ApplyContext(entry.index, entry.term, entry.time_ns, self.version)
+                result = self._machine.apply(context, command)
+                self.enqueued = context._close()
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
         except self._passed_on:
@@ -168,20 +221,26 @@ class ProposalApplier(Generic[C, R]):
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
             raise CannotApply(reason, entry.index, is_command=True) from error
         self.applied += 1
+        names = ""
+        if self.enqueued:
+            self.feeds.learn(ENDINGS if type(envelope) is Delivery else type(command), self.enqueued)
+            names = encode_names(self.enqueued)
         try:
             data = own_bytes(self._results.encode(result))
         except Exception as error:  # The command is already applied and cannot be undone.
             _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"
-        if len(data) > RESULT_BYTES_MAX:
-            detail = f"its result has {len(data)} bytes; the limit is {RESULT_BYTES_MAX} bytes"
+        if (size := len(data) + len(names)) > RESULT_BYTES_MAX:
+            detail = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
             return Status.RESULT_LOST, b"", detail
-        return APPLIED, data, ""
+        return APPLIED, data, names
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
         if index in self._skipped:
             return False
+        if isinstance(envelope, Delivery):
+            return self._was_tracked_as_applied(index)
         if not envelope.operation_id or envelope.retention is None:
             return True
         if (tracked := self._was_tracked_as_applied(index)) is not None:

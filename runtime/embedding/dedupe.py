@@ -15,6 +15,8 @@ _MS = 1_000_000
 _UUID_LENGTH = 36
 _RECORD_BYTES = 80
 
+DELIVERED = 0
+
 AHEAD_NS = 60 * SECOND
 """How far an id's timestamp may be ahead of cluster time for the id to be recognised after it has expired.
 
@@ -45,8 +47,10 @@ class Ids:
         """``forgotten_ns`` is the latest time at which an expired id was applied or created; 0 if none has expired."""
         self._order = deque(records)
         self._by_id = {record.operation_id: record for record in self._order}
-        self._result_bytes = sum(len(record.result) for record in self._order)
+        self._result_bytes = sum(map(_size_of, self._order))
         self.forgotten_ns = forgotten_ns
+        self.endings: dict[str, int] = {}
+        """By follow-up: ``DELIVERED``, or the lane position at which it was skipped. These ids do not expire."""
 
     def __len__(self) -> int:
         return len(self._order)
@@ -83,7 +87,7 @@ class Ids:
         """Add a record, and drop older ones that exceed ``retention``."""
         self._by_id[record.operation_id] = record
         self._order.append(record)
-        self._result_bytes += len(record.result)
+        self._result_bytes += _size_of(record)
         oldest_ns = record.time_ns - retention.seconds * SECOND
         while len(self._order) > 1 and (
             len(self._order) > retention.ids
@@ -92,13 +96,18 @@ class Ids:
         ):
             forgotten = self._order.popleft()
             del self._by_id[forgotten.operation_id]
-            self._result_bytes -= len(forgotten.result)
+            self._result_bytes -= _size_of(forgotten)
             created_ns = min(_created_ns(forgotten.operation_id) or 0, forgotten.time_ns + AHEAD_NS)
             self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, created_ns)
 
     def records(self) -> list[Remembered]:
         """Return a copy of the records."""
         return list(self._order)
+
+
+def _size_of(record: Remembered) -> int:
+    """The size of a result, with the ids of the commands that its proposal has enqueued."""
+    return len(record.result) + (0 if record.status else len(record.detail))
 
 
 def _created_ns(operation_id: str) -> int | None:

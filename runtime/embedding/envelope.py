@@ -14,6 +14,7 @@ The leader checks the fields and appends only the entry. A leader of an earlier 
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from enum import IntEnum
 from typing import NamedTuple
@@ -21,6 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from ...base.errors import ConfigurationError, TransportError
+from ...outbox.state.codec import Enqueued
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
@@ -65,6 +67,20 @@ class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
     command: bytes
 
 
+class Delivery(Envelope, frozen=True):
+    """A command that a leader has made of an ending (``endings.py``), under the id of its follow-up.
+
+    Leaders refuse it from a client. It needs ``MACHINES_LEVEL``.
+    """
+
+    term: int
+    """The entry counts only if it has this term."""
+    position: int
+    """The follow-up's lane position, which changes when it is redriven."""
+    forget: list[str]
+    """The follow-ups that will never be delivered again."""
+
+
 class Status(IntEnum):
     APPLIED = 0
     REUSED = 1
@@ -93,10 +109,12 @@ class ApplyResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
     replayed: bool
     result: bytes
     detail: str
+    """Why the proposal has no result. If it has one, this names its commands (:func:`encode_names`), or is empty."""
 
 
 _encoder = msgspec.msgpack.Encoder()
 _envelopes = msgspec.msgpack.Decoder(Envelope)
+_deliveries = msgspec.msgpack.Decoder(Delivery)
 _forwarded = msgspec.msgpack.Decoder(tuple[bytes, list[str]])
 _results = msgspec.msgpack.Decoder(ApplyResult)
 
@@ -112,6 +130,8 @@ def decode_envelope(data: bytes) -> Envelope | None:
     try:
         return _envelopes.decode(memoryview(data)[4:])
     except (msgspec.DecodeError, UnicodeDecodeError):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return _deliveries.decode(memoryview(data)[4:])
         return None
 
 
@@ -141,6 +161,16 @@ def unwrap(data: bytes) -> tuple[bytes, list[str] | None]:
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             return _forwarded.decode(memoryview(data)[4:])
     return data, None
+
+
+def encode_names(enqueued: Sequence[Enqueued]) -> str:
+    """The entry's time and then the ids, each on a line. A cancellation has an empty line."""
+    return "\n".join([str(enqueued[0].time_ns), *["" if each.cancels else each.id for each in enqueued]])
+
+
+def decode_names(detail: str) -> tuple[int, list[str]]:
+    time_ns, *names = detail.split("\n")
+    return int(time_ns), names
 
 
 def encode_result(applied: ApplyResult) -> bytes:

@@ -27,10 +27,17 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     has_snapshot = False
     """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
     intercept: Callable[[Entry], bytes] | None = None
-    """Called instead of :meth:`apply`, until a snapshot replaces the state."""
+    """Called instead of :meth:`execute`, until a snapshot replaces the state."""
 
     def apply(self, entry: Entry) -> bytes:
-        return super().apply(entry) if self.intercept is None else self.intercept(entry)
+        result = super().apply(entry) if self.intercept is None else self.intercept(entry)
+        if self.enqueued:
+            self.to_outbox(self.enqueued)
+        return result
+
+    def execute(self, entry: Entry) -> bytes:
+        """Apply an entry, but do not pass what it enqueues to the outbox."""
+        return super().apply(entry)
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Generic, Protocol, TypeVar, get_type_hints, runtime_checkable
 
 import msgspec
 
+from ...outbox.state.codec import Enqueued
+
 C_contra = TypeVar("C_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
 
-class ApplyContext(msgspec.Struct, frozen=True):
-    """The entry that is being applied. It is the same on every node."""
+class ApplyContext(msgspec.Struct, frozen=True, dict=True):
+    """The entry that is being applied. It is the same on every node.
+
+    Pass it to ``Effect.enqueue`` or :func:`enqueue_cancel` in place of a connection (docs/machine-effects.md).
+    """
 
     index: int
     term: int
@@ -23,6 +28,21 @@ class ApplyContext(msgspec.Struct, frozen=True):
     """The entry's cluster time, in nanoseconds since the Unix epoch."""
     version: int = 1
     """The version of the machine that the cluster has at this entry."""
+
+    def _enqueued(self) -> list[Enqueued] | None:
+        """What was enqueued so far; None once the context is closed. It is no field, so it is not compared."""
+        enqueued: list[Enqueued] | None = self.__dict__.setdefault("enqueued", [])
+        return enqueued
+
+    def _close(self) -> Sequence[Enqueued]:
+        own = self.__dict__
+        enqueued, own["enqueued"] = own.get("enqueued") or (), None
+        return enqueued
+
+    def _continuing(self, earlier: Sequence[Enqueued]) -> ApplyContext:
+        """One entry can run several migrations, whose commands are numbered together."""
+        self.__dict__["enqueued"] = list(earlier)
+        return self
 
 
 class StateMachine(Protocol[C_contra, R_co]):

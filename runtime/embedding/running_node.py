@@ -17,6 +17,7 @@ from ..connection import LocalConnection
 from ..node import Server
 from ..process.starting import Patience
 from .applying import ProposalApplier
+from .awaiting import Awaited
 from .disk.state import DiskState
 from .reading import Reads
 from .submitting import Submissions
@@ -66,7 +67,11 @@ class RunningNode:
         self.server.loop.observe(self.watch)
         self.server.transport.on_removed = self.watch.note_removal
         self.connection = LocalConnection(self.server.service, event_loop)
-        self.submissions = Submissions(self.server, self.connection, event_loop, timeout_s=timeout_s)
+        awaited = Awaited(server.loop, server.machine, self._catch_up, timeout_s)
+        if machine is not None:
+            server.loop.observe(awaited)
+            server.changes.listeners.append(awaited.commands_changed)
+        self.submissions = Submissions(self.server, self.connection, event_loop, awaited, timeout_s=timeout_s)
         self.reads = Reads(self, timeout_s)
         self._guard: asyncio.Task[None] | None = None
         self.server.closers.append(self._end_submissions)
@@ -77,6 +82,9 @@ class RunningNode:
             self.raise_if_failed()
         await self.server.start(patience)
         self._guard = asyncio.create_task(self._when_failed(), name="fencepost-embedding")
+
+    async def _catch_up(self, timeout_s: float) -> None:
+        await self.reads.ask(lambda *view: None, "linearizable", timeout_s)
 
     async def snapshot(self) -> int:
         """See :meth:`Node.snapshot`."""

@@ -1,6 +1,6 @@
 """The start of an embedded machine's snapshot: a head and chunks of ids. The application's chunks follow, unchanged.
 
-Format 2 adds the machine's version and what a machine on disk needs. It is written only if one of them is present.
+Format 2 adds the machine's version, its endings and what a machine on disk needs. It is written only if they are used.
 """
 
 from __future__ import annotations
@@ -44,16 +44,18 @@ class Head(NamedTuple):
     id_chunks: int
     version: int = 1
     disk: DiskHead | None = None
+    endings: dict[str, int] | None = None
 
 
 def write_head(applied: int, ids: Ids, version: int, disk: DiskHead | None = None) -> Iterator[bytes]:
     """Capture the ids now. The chunks may be read later, on another thread."""
     records = ids.records()
     starts = range(0, len(records), _IDS_IN_A_CHUNK)
-    head = Head(applied, ids.forgotten_ns, len(starts), version, disk)
+    head = Head(applied, ids.forgotten_ns, len(starts), version, disk, dict(ids.endings) or None)
+    is_plain = version == 1 and disk is None and not ids.endings
 
     def chunks() -> Iterator[bytes]:
-        number, fields = (1, head[:_FIELDS_OF_FORMAT_1]) if version == 1 and disk is None else (FORMAT_VERSION, head)
+        number, fields = (1, head[:_FIELDS_OF_FORMAT_1]) if is_plain else (FORMAT_VERSION, head)
         yield SNAPSHOT_MAGIC + bytes((number,)) + msgspec.msgpack.encode(fields)
         for start in starts:
             yield msgspec.msgpack.encode(records[start : start + _IDS_IN_A_CHUNK])
@@ -102,7 +104,9 @@ def read_head(chunks: Iterator[bytes], program: Program, *, on_disk: bool) -> tu
             records += msgspec.msgpack.decode(next(chunks, b""), type=list[Remembered])
     except msgspec.DecodeError as error:
         raise _unreadable(error) from error
-    return head, Ids(records, head.forgotten_ns)
+    ids = Ids(records, head.forgotten_ns)
+    ids.endings = dict(head.endings or {})
+    return head, ids
 
 
 def _unreadable(error: Exception) -> StorageCorrupt:

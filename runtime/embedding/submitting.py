@@ -33,6 +33,7 @@ from ...transport.client.command import id_text
 from ...transport.client.uncertainty import after_unknown
 from ..connection import LocalConnection
 from ..node import Server
+from .awaiting import Awaited
 from .codec import Codec
 from .deadlines import Deadlines
 from .envelope import APPLIED, Status, decode_result
@@ -59,9 +60,11 @@ class Submissions:
         server: Server,
         connection: LocalConnection,
         loop: asyncio.AbstractEventLoop,
+        awaited: Awaited,
         *,
         timeout_s: float,
     ) -> None:
+        self.awaited = awaited
         self._raft = server.loop.raft
         self.clock, self.entropy = server.clock, server.directory.entropy
         self._connection = connection
@@ -144,7 +147,7 @@ class Submissions:
                 pass  # ``_retry`` takes the error from the future.
             else:
                 if answer.status == AnswerStatus.DONE:
-                    return applied_of(answer, results)
+                    return applied_of(answer, results, self.awaited)
             finally:
                 self._deadlines.remove(key)
         tries = _Tries(
@@ -153,7 +156,7 @@ class Submissions:
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
-        return await self._retry(tries, lambda answer: applied_of(answer, results), deadline, first)
+        return await self._retry(tries, lambda answer: applied_of(answer, results, self.awaited), deadline, first)
 
     async def _forward(self, data: bytes, wrapped: Callable[[], bytes] | None, timeout_s: float) -> Answer:
         deadline = self._loop.time() + timeout_s
@@ -247,7 +250,7 @@ def check_id(operation_id: str | UUID | None) -> str:
     return operation_id
 
 
-def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
+def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R]:
     """Decode the response to a proposal. Raises the errors listed by :meth:`Node.propose`."""
     applied = decode_result(answer.result)
     if applied.status != APPLIED:
@@ -258,4 +261,5 @@ def applied_of(answer: Answer, results: Codec[R]) -> Applied[R]:
         result = results.decode(applied.result)
     except Exception as error:  # A custom codec may raise anything.
         raise ResultLost(f"applied at index {applied.index}, but its result cannot be decoded: {error}") from error
-    return Applied(result, applied.index, applied.term, applied.replayed)
+    commands = awaited.handles(applied) if applied.detail else ()
+    return Applied(result, applied.index, applied.term, applied.replayed, commands)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from ...base.token import FencingToken
+from .awaiting import EnqueuedCommand
 
 C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
@@ -22,6 +23,8 @@ class Applied(Generic[R_co]):
     term: int
     replayed: bool
     """True if the id had already been applied: ``result`` is the original result and the state is unchanged."""
+    commands: tuple[EnqueuedCommand, ...] = ()
+    """The commands that ``apply`` has enqueued, in that order."""
 
 
 @dataclass(frozen=True, slots=True)

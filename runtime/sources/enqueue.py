@@ -16,6 +16,8 @@ from ...base.times import moment_ns
 from ...base.tracing import current_trace
 from ...outbox.state import codec
 from ...transport.client.command import Command, converted
+from ..embedding.enqueuing import add_cancellation, add_command, commands_in
+from ..embedding.protocols import ApplyContext
 from ..operation_ids import new_operation_id
 from .drivers import Database, Steps, run, run_async
 from .rows import command_of
@@ -47,7 +49,12 @@ def enqueue(
 
     Raises :class:`CommandInvalid` before it uses the connection. Raises :class:`ConfigurationError` in autocommit, or
     if the table lacks a column that the command needs.
+
+    In a state machine, pass the :class:`ApplyContext` as ``connection``. An invalid command then raises nothing, and
+    becomes a dead letter (docs/machine-effects.md).
     """
+    if isinstance(connection, ApplyContext):
+        return add_command(connection, resource, effect, _as_json, payload, id, lane, not_before, deadline, metadata)
     command = _command(resource, effect, payload, id, lane, not_before, deadline, metadata)
     return run(connection, partial(_insert, command))
 
@@ -74,7 +81,10 @@ def enqueue_cancel(connection: object, id: str | UUID) -> None:
 
     The command's follow-up says how it ended. ``connection`` and the errors are as for :func:`enqueue`.
     """
-    run(connection, partial(_insert, _cancellation(id)))
+    if isinstance(connection, ApplyContext):
+        add_cancellation(connection, id)
+    else:
+        run(connection, partial(_insert, _cancellation(id)))
 
 
 async def enqueue_cancel_async(connection: object, id: str | UUID) -> None:
@@ -91,10 +101,10 @@ def _cancellation(operation_id: str | UUID) -> codec.Command:
 def enqueued(connection: object) -> list[Command]:
     """The commands in the outbox table that this connection sees, oldest first, as a node would read them.
 
-    Cancelled commands are left out. Takes the same connections as ``enqueue``.
+    Cancelled commands are left out. Takes the same connections as ``enqueue``, and so also an :class:`ApplyContext`.
     Raises :class:`CommandInvalid` for an invalid row.
     """
-    return run(connection, _list)
+    return commands_in(connection) if isinstance(connection, ApplyContext) else run(connection, _list)
 
 
 async def enqueued_async(connection: object) -> list[Command]:
@@ -132,6 +142,10 @@ def _command(
             raise CommandInvalid(f"invalid payload: {error}") from error
     codec.check_command(command)
     return command
+
+
+def _as_json(payload: object) -> bytes:
+    return _command("-", "-", payload, "-", None, None, None, None).payload
 
 
 def _insert(command: codec.Command, database: Database) -> Steps[str]:

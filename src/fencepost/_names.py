@@ -85,6 +85,7 @@ from .base.principal import PermissionDenied as PermissionDenied, Unauthenticate
 from .base.values import ExactNumber as ExactNumber
 from .resources.python.adapter import PythonEffect as PythonEffect, PythonResource as PythonResource
 from .runtime.config.settings import TlsSettings as TlsSettings
+from .runtime.embedding.awaiting import EnqueuedCommand as EnqueuedCommand
 from .runtime.embedding.codec import Codec as Codec
 from .runtime.application.definitions import Retry as Retry
 from .runtime.application.effects import Effect as Effect

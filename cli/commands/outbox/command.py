@@ -47,6 +47,7 @@ _SHOW_COLUMNS = (
     "payload",
     Column("metadata", lambda row: row.metadata or None),
     "follows",
+    Column("enqueued by", lambda row: row.enqueued_by and f"entry {row.enqueued_by}"),
     Column("follow-ups", lambda row: ", ".join(map(_follow_up_text, row.follow_ups)) or None),
     "next try=earliest_try_ns",
 )

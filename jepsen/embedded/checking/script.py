@@ -69,14 +69,19 @@ class Script:
         return f"the migration to version {version}" if version else ""
 
     def apply(self, number: int, adapter: ProposalApplier[Any, Any], results: Codec[Any]) -> Flat:
-        """Apply one entry, and return its result."""
+        """Apply one entry, and return its result with what it has enqueued."""
         entry = Entry(number, 1, EntryKind.EMBEDDED, _FIRST_TIME_NS + number * SECOND, self.entries[number - 1])
         try:
             answer = adapter.apply(entry)
+            if invalid := [each.error for each in adapter.enqueued if each.error]:
+                raise StateMachineFaulty(f"{self.name(number)} enqueued an invalid command: {invalid[0]}")
+            enqueued = flatten(adapter.enqueued, "result.enqueued") if adapter.enqueued else {}
             if self._migration(number):
-                return {}
+                return enqueued
             if (verdict := decode_result(answer)).status == Status.APPLIED:
-                return flatten(results.decode(verdict.result), "result")
+                return flatten(results.decode(verdict.result), "result") | enqueued
+        except StateMachineFaulty:
+            raise
         except Exception as raised:
             error = (raised.__cause__ or raised) if isinstance(raised, CannotApply) else raised
             if isinstance(error, ProposalRejected) and self.on_disk and not self._migration(number):

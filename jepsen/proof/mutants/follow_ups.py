@@ -31,8 +31,11 @@ MUTANTS = (
     ),
     _mutant("the last ending has no lane", follow_ups._lane_of, "if ended_before or ", "if "),
     _mutant("on_end_in_lane is ignored", follow_ups.create_follow_ups, "lane = _shared_lane(command)", "pass"),
-    _mutant("the newest follow-up goes first", follow_ups.apply_enqueue, "last=False", "last=True"),
     _mutant(
-        "waiting follow-ups are not in a snapshot", snapshot._level_chunks, "list(state.follow_ups.values())", "()"
+        "the newest follow-up goes first",
+        follow_ups.apply_enqueue,
+        "state.follow_ups.values()",
+        "reversed(state.follow_ups.values())",
     ),
+    _mutant("waiting follow-ups are not in a snapshot", snapshot._level_chunks, "list(state.follow_ups.items())", "()"),
 )

@@ -6,11 +6,13 @@ has most of those entries already, so their results come from the bookmarks inst
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from ....base.errors import StateMismatch, StorageCorrupt, StorageFormatUnknown
+from ....outbox.state.codec import Enqueued
 from ..applying import Executed
 from ..snapshot_head import Position
 
@@ -35,6 +37,8 @@ class Bookmark(NamedTuple):
     version: int
     results: dict[int, Executed]
     """By log index, for the commands that have an id, or were rejected or skipped."""
+    enqueued: dict[int, Sequence[Enqueued]] | None = None
+    """By log index, what the batch has enqueued. A replay has to give that to the outbox again."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

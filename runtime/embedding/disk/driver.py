@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any
 
 from ....base.errors import SnapshotFailed, StateMismatch, StorageError, StorageFull
+from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, EntryKind, Snapshot
 from ....raft.node.apply.machines import CannotApply, Captured, OnCaptured
 from ....raft.node.loop import RaftLoop
@@ -54,6 +55,7 @@ class DiskDriver(LoopObserver):
         self.entry_ns: float = ENTRY_NS_MIN
         self._recent_ns = self._recent_entries = 0.0
         self._results: deque[bytes] = deque()
+        self._enqueued: dict[int, Sequence[Enqueued]] = {}
         self._digest = b""
         self._adopted: _Prepared = (None, Ids())
         self._installs = 0
@@ -117,6 +119,7 @@ class DiskDriver(LoopObserver):
                 self._loop.applier.stall(batch)
             else:
                 self.staged_index, self._results, self._digest = batch.last_index, deque(batch.results), batch.digest
+                self._enqueued = batch.enqueued
                 self._measure(now() - began, batch.last_index + 1 - entries[0].index)
             self._resume()
 
@@ -134,6 +137,8 @@ class DiskDriver(LoopObserver):
 
     def apply(self, entry: Entry) -> bytes:
         self.version = max(self.version, decode_version(entry.data) or 1)
+        if self._enqueued:
+            self.state.to_outbox(self._enqueued.pop(entry.index, ()))
         return self._results.popleft()
 
     def state_digest(self) -> bytes:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
 from ....base.errors import NotFound, ProposalRejected, SnapshotFailed, StorageError
+from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.plain_log import PlainLog
 from ....raft.node.snapshot_format import decode_snapshot, skip
@@ -25,7 +26,7 @@ C = TypeVar("C")
 R = TypeVar("R")
 
 BATCH_RESULT_BYTES = 4 << 20
-"""A batch ends once its results have this size."""
+"""A batch ends once its results and the payloads that it has enqueued have this size."""
 _EMBEDDED = int(EntryKind.EMBEDDED)
 _WITHOUT_ID: Executed = (Status.APPLIED, b"", "")
 _SKIPPED: Executed = (Status.INVALID, b"", "")
@@ -42,6 +43,8 @@ class Batch(NamedTuple):
     results: list[bytes]
     """One for each of the machine's entries."""
     digest: bytes
+    enqueued: dict[int, Sequence[Enqueued]]
+    """By log index."""
 
 
 class DiskState(ProposalApplier[C, R]):
@@ -65,6 +68,7 @@ class DiskState(ProposalApplier[C, R]):
         self.closing = False
         self.is_open = False
         self._replayed: dict[int, Executed] = {}
+        self._replayed_enqueued: dict[int, Sequence[Enqueued]] = {}
         self._batch: dict[int, Executed] = {}
         self._last: Entry | None = None
         self._committing = threading.Lock()
@@ -84,6 +88,7 @@ class DiskState(ProposalApplier[C, R]):
                     has_gap |= newest.after > reached
                     reached = newest.position.index
                     self._replayed |= newest.results
+                    self._replayed_enqueued |= newest.enqueued or {}
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
             self.program.require(newest.version, f"the state of {self.name}")
@@ -108,7 +113,7 @@ class DiskState(ProposalApplier[C, R]):
             with self._alone(), self._naming("restore"):
                 own = self._until_closing(islice(chunks, 1 + head.id_chunks, None))
                 self._machine.restore(own, self.position.index, bookmark)
-                self.stored, self._replayed = self.position, {}
+                self.stored, self._replayed, self._replayed_enqueued = self.position, {}, {}
 
         readers = {int(kind): install if kind == _EMBEDDED else skip for kind in EntryKind}
         try:
@@ -149,7 +154,7 @@ class DiskState(ProposalApplier[C, R]):
         self, entries: list[Entry], ends_at_point: bool, snapshot_index: int, has_time: Callable[[], bool]
     ) -> Batch:
         """Apply and commit at least the first entry. The bookmarks up to ``snapshot_index`` are no longer needed."""
-        results, size = [], 0
+        results, enqueued, size = [], {}, 0
         self._batch, self._last = {}, None
         for entry in entries:
             if entry.index == self.stored.index:
@@ -157,19 +162,25 @@ class DiskState(ProposalApplier[C, R]):
             if entry.kind == _EMBEDDED:
                 results.append(result := self.apply(entry))
                 size += len(result)
+                if made := self.enqueued or self._replayed_enqueued.pop(entry.index, ()):
+                    enqueued[entry.index] = made
+                    size += sum([len(each.payload) for each in made])
                 if size > BATCH_RESULT_BYTES or not has_time():
                     break
-        self._commit(snapshot_index)
-        return Batch(entry.index, results, self.state_digest() if ends_at_point and entry is entries[-1] else b"")
+        self._commit(snapshot_index, enqueued)
+        digest = self.state_digest() if ends_at_point and entry is entries[-1] else b""
+        return Batch(entry.index, results, digest, enqueued)
 
-    def _commit(self, snapshot_index: int) -> None:
+    def _commit(self, snapshot_index: int, enqueued: dict[int, Sequence[Enqueued]]) -> None:
         if self.closing:  # The directory may have a new node by now.
             raise Closing
         if (last := self._last) is None:
             return
         position = self.position = Position(last.index, last.term, last.time_ns)
         if position.index > self.stored.index:
-            bookmark = encode_bookmark(Bookmark(self._home, self.stored.index, position, self.version, self._batch))
+            bookmark = encode_bookmark(
+                Bookmark(self._home, self.stored.index, position, self.version, self._batch, enqueued)
+            )
             with self._committing:
                 self._machine.commit(position.index, bookmark, min(snapshot_index + 1, position.index))
                 self.stored = position

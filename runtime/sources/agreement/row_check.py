@@ -16,7 +16,7 @@ from ....outbox.state.listing import Filter, latest_finished, scan
 from ....outbox.state.loss_table import Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
 from ....outbox.state.on_end import is_follow_up_id
-from ....outbox.state.receipt import Receipt
+from ....outbox.state.receipt import Receipt, enqueuing_entry, is_of_row
 from ....outbox.state.record import CommandRecord
 from ..rows import note_of_source
 from ..table import Table, TableChanged, run_on
@@ -78,14 +78,12 @@ class RowCheck:
             page, is_recent = {}, False
             for index, command, _ in islice(scan(self._machine, Filter(), before, newest_first=True), SCANNED_AT_ONCE):
                 assert command is not None
-                # A follow-up has the time of its command's ending, which may be long before that of its own entry.
-                before, is_recent = (
-                    index,
-                    command.submitted_ns >= check.since_ns or is_follow_up_id(command.operation_id),
-                )
+                # These have the time of the entry that caused them, which may be long before that of their own entry.
+                was_queued = is_follow_up_id(command.operation_id) or bool(enqueuing_entry(command.receipt))
+                before, is_recent = index, command.submitted_ns >= check.since_ns or was_queued
                 if not is_recent:
                     break
-                receipt = Receipt.decode(command.receipt) if command.receipt else None
+                receipt = Receipt.decode(command.receipt) if is_of_row(command.receipt) else None
                 if receipt and receipt.table in check.tables and receipt.serial >= check.serial:
                     page[command.operation_id] = receipt
                     self.resources.add(command.resource)
@@ -105,7 +103,7 @@ class RowCheck:
             yield [each.operation_id for each in recent if any(row.note.endswith(note) for row in each.rows)]
 
     def _is_own(self, command: CommandRecord) -> bool:
-        return bool(command.receipt) and Receipt.decode(command.receipt).table in self._check.tables
+        return is_of_row(command.receipt) and Receipt.decode(command.receipt).table in self._check.tables
 
     def _earlier_losses(self) -> Iterator[LossesReviewed]:
         serial = self._check.serial
@@ -115,7 +113,7 @@ class RowCheck:
                 command = self._machine.commands.get(loss.operation_id)
                 if command and loss.lost is Lost.CANCELLATION:
                     reviewed.append((loss, command.cancel_ns))
-                elif command and loss.lost is Lost.ROW and command.receipt:
+                elif command and loss.lost is Lost.ROW and is_of_row(command.receipt):
                     reviewed.append((loss, Receipt.decode(command.receipt).serial))
                 if len(reviewed) == NAMED_AT_ONCE:
                     yield LossesReviewed(self._name, serial, reviewed)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import Losses
 from ....outbox.state.loss_table import LossStatus, Lost
-from ....outbox.state.receipt import RECEIPTS_LEVEL
+from ....outbox.state.receipt import RECEIPTS_LEVEL, is_of_row
 from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart, Disagreement, Loss, ReusableIds
 from . import comparison, stamps
 from .events import (
@@ -110,7 +110,7 @@ def _known_row_read(log: LogState, event: KnownRowRead) -> list[Action]:
     if name in log.losses.by_id[Lost.ROW]:
         return [Refuse(Why.ID_OF_LOST_ROW, key, operation_id=name)]
     reusable = _reusable_ids(log.record(key))
-    if reusable and command.index <= reusable.index and not command.receipt:
+    if reusable and command.index <= reusable.index and not is_of_row(command.receipt):
         return [Refuse(Why.ID_MAY_BE_REUSED, key, operation_id=name)]
     if log.losses.status(Lost.EFFECT, name) is LossStatus.OPEN:
         return [Refuse(Why.EFFECT_LOST, resource_key(command.resource), operation_id=name)]

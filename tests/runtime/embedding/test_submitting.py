@@ -59,7 +59,7 @@ async def proposed(second: FencepostError) -> object:
         client=lambda: OthersThatRefuse(second),
     )
     connection: Any = LeaderThatIsReplaced(raft)
-    submissions = Submissions(composed, connection, asyncio.get_running_loop(), timeout_s=5.0)
+    submissions = Submissions(composed, connection, asyncio.get_running_loop(), None, timeout_s=5.0)
     try:
         return await submissions.propose(b"x", "op-1", MsgpackCodec(), None)
     finally:

@@ -1,0 +1,32 @@
+"""Learns which effects each kind of proposal enqueues, so that a leader can refuse it while they have no room.
+
+What a proposal will enqueue is known only once it is applied, and then it is too late. So the leader expects of it what
+proposals of its kind have enqueued on this node so far. None of this is replicated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ...outbox.service.admission import Demand
+from ...outbox.state.codec import Enqueued
+
+EFFECTS_MAX = 64
+"""The most effects that are remembered for one kind. A machine could take their names from its commands."""
+ENDINGS = None
+"""The kind of all commands that are endings."""
+
+
+class Feeds(dict[type | None, Demand]):
+    """By the class of the machine's command. A demand is replaced and never changed, since another thread reads it."""
+
+    def learn(self, kind: type | None, enqueued: Sequence[Enqueued]) -> None:
+        latest: dict[tuple[str, str, bool], tuple[int, int]] = {}
+        for each in enqueued:
+            if not each.cancels:
+                key = each.resource, each.effect, each.not_before_ns > each.time_ns
+                count, size = latest.get(key, (0, 0))
+                latest[key] = count + 1, size + len(each.payload)
+        if latest:
+            merged = {**self.get(kind, {}), **latest}
+            self[kind] = merged if len(merged) <= EFFECTS_MAX else dict(list(latest.items())[:EFFECTS_MAX])

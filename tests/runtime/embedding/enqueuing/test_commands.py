@@ -1,0 +1,219 @@
+"""What ``apply`` enqueues becomes ordinary commands, each once."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import asdict, dataclass
+
+import pytest
+
+from fencepost import Busy, Command, CommandFailed, OutcomeUnknown, ProposalRejected, SqliteMachine, enqueue
+from fencepost.api.cluster import UpgradeCluster
+from fencepost.api.handlers.levels import FeatureLevels
+from fencepost.base.errors import WrongState
+from fencepost.outbox.dispatch.follow_ups import FollowUps
+
+from ....waiting import eventually_async
+from ..disk.support import simulated
+from .support import Cancel, Pay, Payout, Shop, both
+
+
+def keep_in_queue(patch):
+    patch.setattr(FollowUps, "enqueue", lambda self: None)
+
+
+@both
+@simulated
+async def test_a_follower_awaits_the_commands_and_a_repeat_names_the_same(on_disk):
+    async with (shop := Shop(on_disk)).running() as cluster:
+        node = cluster.nodes[await cluster.follower()]
+        applied = await node.propose(Pay("ann", lane="a", times=20), id="w")
+        assert [await each.result() for each in applied.commands] == ["paid ann"] * 20
+        assert shop.paid == [each["operation_id"] for each in asdict(applied)["commands"]]
+        assert (await shop.client.get(shop.paid[0])).enqueued_by == applied.index
+        await shop.endings()
+        await node.snapshot()
+        await cluster.restart()
+        for node in cluster.nodes.values():
+            again = await node.propose(Pay("ann", lane="a", times=20), id="w")
+            assert (again.commands, await again.commands[0].result()) == (applied.commands, "paid ann")
+        assert (len(await shop.endings()), len(shop.paid), await shop.causes()) == (20, 20, [])
+
+
+@both
+@pytest.mark.parametrize("snapshot", [False, True])
+@simulated
+async def test_commands_without_an_index_survive_a_restart(on_disk, snapshot, monkeypatch):
+    async with (shop := Shop(on_disk)).running() as cluster:
+        keep_in_queue(monkeypatch)
+        for name in "abab":
+            await shop.propose(Pay("ann", id=name, lane="l"))
+            for node in cluster.nodes.values() if snapshot and name == "a" else ():
+                await node.snapshot()
+        assert (await shop.client.get("b")).index == 0
+        await cluster.restart()
+        monkeypatch.undo()
+        assert (len(await shop.endings()), shop.paid) == (2, ["a", "b"])
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_rejected_change_has_enqueued_nothing():
+    async with (shop := Shop(on_disk=True)).running():
+        changes = Pay("ann", id="a"), Pay("bob", id="b", then="reject"), Pay("cy", id="c")
+        answers = await asyncio.gather(*map(shop.propose, changes), return_exceptions=True)
+        await shop.endings()
+        assert (type(answers[1]), shop.paid) == (ProposalRejected, ["a", "c"])
+
+
+@pytest.mark.slow
+@simulated
+async def test_the_migrations_of_one_entry_enqueue_once():
+    def step(db, context):
+        shop.pay.enqueue(context, Payout("ann"))
+
+    def machine(path):
+        return SqliteMachine(path, schema="CREATE TABLE lines (line)", apply=lambda *_: None, migrations=[step, step])
+
+    async with (shop := Shop(on_disk=True, on_end=None)).running(machine=machine) as cluster:
+        await shop.propose(None)
+        await shop.endings()
+        await cluster.restart()
+        await shop.endings()
+        assert [name[-2:] for name in shop.paid] == ["-0", "-1"]
+
+
+@pytest.mark.parametrize("guarantee", ["keyed", "fenced"])
+@simulated
+async def test_no_attempt_starts_after_a_cancellation(guarantee, monkeypatch):
+    monkeypatch.setattr("fencepost.outbox.dispatch.follow_ups.ENQUEUED_AT_ONCE", 1)
+    async with (shop := Shop(guarantee=guarantee)).running():
+        later = await shop.command(Pay("ann", id="later", in_s=3600))
+        with pytest.raises(OutcomeUnknown, match="is committed"):
+            await later.result(timeout_s=1)
+        for name in ("unknown", "\n", "later"):
+            assert (await shop.propose(Cancel(name))).commands == ()
+        with pytest.raises(CommandFailed, match="cancelled by entry"):
+            await later.result()
+        await shop.propose(Pay("bob", id="now", then="cancel"))
+        assert (await shop.endings(), shop.paid) == ([["later", "cancelled", "ann"], ["now", "cancelled", "bob"]], [])
+
+
+@pytest.mark.parametrize(
+    ("change", "error", "request_"),
+    [
+        (Pay("x", repeat_name=2 << 20), "the limit is 1048576 bytes", [None, "request"]),
+        (Pay(7), r"does not fit Payout.*Payout\(to=7\)", [None, "request"]),
+        (Pay("bob", id="taken"), "'taken' belongs to another command", ["bob"]),
+        (Pay("bob", id=7), "a string or a UUID", ["bob"]),
+        (Pay("bob", id="on-end-" + "0" * 32), "reserved", ["bob"]),
+        (Pay("bob", lane="a\nb"), "cannot be printed", ["bob"]),
+        (Pay("bob", in_s=10**11), "not_before", ["bob"]),
+    ],
+)
+@simulated
+async def test_an_invalid_command_is_a_dead_letter_that_never_runs(change, error, request_):
+    async with (shop := Shop()).running(1) as cluster:
+        await (await shop.command(Pay("ann", id="taken"))).result()
+        with pytest.raises(CommandFailed, match=error):
+            await (await shop.command(change)).result()
+        name = (await shop.endings())[1][0]
+        await cluster.nodes["n1"].snapshot()
+        await cluster.restart()
+        assert (await shop.causes(), (await shop.client.get(name)).redrivable) == (["dead"], False)
+        with pytest.raises(WrongState, match="was invalid") as refusal:
+            await shop.client.redrive(name)
+        assert "command discard" in refusal.value.next_step
+        await shop.client.discard(name)
+        assert (await shop.endings())[1:] == [[name, "dead", *request_], [name, "failed", *request_]]
+        assert (await shop.causes(), shop.paid) == ([], ["taken"])
+
+
+@both
+@simulated
+async def test_proposals_that_feed_a_full_resource_are_busy_and_all_else_goes_on(on_disk):
+    async with (shop := Shop(on_disk, max_pending=5)).running():
+        await shop.client.pause("bank")
+        await shop.propose(Pay("ann", id="first"), id="w")
+        burst = await asyncio.gather(*(shop.propose(Pay("bob"), timeout_s=1) for _ in range(9)), return_exceptions=True)
+        assert [type(each) for each in burst[4:]] == [Busy] * 5
+        assert "max_pending" in burst[-1].message + str(burst[-1].tried)
+        assert (await shop.propose(Pay("ann", id="first"), id="w")).replayed
+        await shop.propose(Cancel("first"))
+        await shop.propose(Pay("cy"))
+        await shop.client.resume("bank")
+        assert (len(await shop.endings()), len(shop.paid)) == (6, 5)
+
+
+@simulated
+async def test_commands_without_an_index_count_against_the_limit(monkeypatch):
+    keep_in_queue(monkeypatch)
+    async with (shop := Shop(max_pending=5)).running(1):
+        await shop.propose(Pay("ann", times=5))
+        with pytest.raises(Busy):
+            await shop.propose(Pay("ann"), timeout_s=1)
+        with pytest.raises(Busy):
+            await shop.client.submit(Command("c", "bank", "pay"), timeout_s=1)
+
+
+@dataclass
+class NewerPayout(Payout):
+    currency: str = "EUR"
+
+
+@simulated
+async def test_nodes_that_encode_a_payload_differently_get_the_leaders_command(monkeypatch):
+    shops = {name: Shop() for name in ("n1", "n2", "n3")}
+    shops["n2"].payout, shops["n3"].payout = NewerPayout, str
+    async with (shop := shops["n1"]).running(machine=lambda path: shops[path.stem].machine(path)) as cluster:
+
+        async def agree():
+            await eventually_async(lambda: len({shop.state(name).state_digest() for name in shops}) == 1, within_s=5)
+
+        await cluster.transfer_leadership("n1")
+        keep_in_queue(monkeypatch)
+        command = await shop.command(Pay("ann", id="a"))
+        await agree()
+        monkeypatch.undo()
+        await command.result()
+        await shop.endings()
+        shop.payout = NewerPayout
+        await cluster.restart()
+        assert await shop.endings() == [["a", "succeeded", "ann"]]
+        await agree()
+        assert {shop.state(name).commands["a"].payload for name in shops} == {b'{"to":"ann"}'}
+
+
+@simulated
+async def test_a_command_of_an_undefined_effect_waits_and_is_reported():
+    shop = Shop()
+    shop.act = lambda context, *_: enqueue(context, "bank", "refund", {"to": "ann"}, id="r", metadata={"k": "v"})
+    async with shop.running(1):
+        await shop.propose(Pay(""))
+        assert await eventually_async(shop.causes) == ["undefined"]
+        command = await shop.client.get("r")
+        assert (command.state, command.payload, command.metadata) == ("committed", '{"to":"ann"}', {"k": "v"})
+
+
+@pytest.mark.parametrize("level", [1, 5])
+@simulated
+async def test_commands_wait_for_the_upgrade_of_an_older_cluster(level, monkeypatch):
+    monkeypatch.setattr(FeatureLevels, "_common_level", lambda self: level)
+    async with (shop := Shop()).running(1) as cluster:
+        await shop.propose(Pay("ann", id="a"))
+        await cluster.nodes["n1"].snapshot()
+        await cluster.restart()
+        await cluster.leader()
+        [finding] = [each for each in await cluster.outboxes["n1"].findings() if each.subject == "cluster"]
+        assert (finding.remedy, shop.paid) == ("fencepost cluster upgrade", [])
+        await cluster.nodes["n1"]._started.connection.ask(UpgradeCluster())
+        assert (await shop.endings(), await shop.causes()) == ([["a", "succeeded", "ann"]], [])
+
+
+@simulated
+async def test_a_wait_ends_with_its_node():
+    async with (shop := Shop()).running(1) as cluster:
+        waiting = asyncio.create_task((await shop.command(Pay("ann", in_s=3600))).result(timeout_s=7200))
+        await cluster.stop("n1")
+        with pytest.raises(OutcomeUnknown):
+            await waiting
