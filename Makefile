@@ -90,6 +90,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
 	$(PY) -m benchmarks.embedded
 	$(PY) -m benchmarks.store
+	$(PY) -m benchmarks.machine_effects
 	$(PY) -m benchmarks.store_size
 	$(PY) -m benchmarks.snapshots
 	$(PY) -m benchmarks.failover

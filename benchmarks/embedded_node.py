@@ -15,17 +15,24 @@ import sqlite3
 import sys
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from fencepost import ApplyContext, Node, NodeSettings, SqliteMachine
+from fencepost import ApplyContext, Node, NodeSettings, Outbox, SqliteMachine
 from fencepost.runtime.config.cluster_files import client_address
 
 VALUE = b"v" * 200
 KEY = "k" * 16
 SPREAD_KEYS = 100_000
 PUT = "INSERT INTO store VALUES (?, ?, 1) ON CONFLICT (key) DO UPDATE SET value = excluded.value, puts = puts + 1"
+
+
+@dataclass
+class Note:
+    text: str
 
 
 class Register:
@@ -56,8 +63,10 @@ def count_puts(db: sqlite3.Connection) -> int:
     return int(db.execute("SELECT total(puts) FROM store").fetchone()[0])
 
 
-def store(path: Path) -> SqliteMachine[tuple[str, bytes], None]:
-    return SqliteMachine(path, schema="CREATE TABLE store (key TEXT PRIMARY KEY, value BLOB, puts INTEGER)", apply=put)
+def store(path: Path, apply: Callable[..., None] = put) -> SqliteMachine[Any, None]:
+    return SqliteMachine(
+        path, schema="CREATE TABLE store (key TEXT PRIMARY KEY, value BLOB, puts INTEGER)", apply=apply
+    )
 
 
 def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> NodeSettings:
@@ -67,15 +76,9 @@ def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> No
 
 
 async def serve_fencepost(system: str, settings: NodeSettings) -> None:
-    async def caller(operation: str, end: float) -> int:
-        count = 0
-        while not count or time.perf_counter() < end:
-            if operation == "write":
-                await node.propose(next(commands))
-            elif await node.read(query) != VALUE:
-                raise RuntimeError("a read missed the acknowledged writes")
-            count += 1
-        return count
+    async def read() -> None:
+        if await node.read(query) != VALUE:
+            raise RuntimeError("a read missed the acknowledged writes")
 
     if system == "fencepost":
         machine = Register()
@@ -85,18 +88,61 @@ async def serve_fencepost(system: str, settings: NodeSettings) -> None:
         keys = [KEY] if system == "sqlite" else [os.urandom(8).hex() for _ in range(SPREAD_KEYS)]
         commands, query, written = ((key, VALUE) for key in itertools.cycle(keys)), get, count_puts
     async with Node(settings, machine) as node:
-        while line := await asyncio.to_thread(sys.stdin.readline):
-            answer: object
-            match json.loads(line):
-                case ["role"]:
-                    answer = node.status.role if node.status.leader else "none"
-                case ["count"]:
-                    answer = await node.read(written, consistency="stale")
-                case [operation, callers, seconds]:
-                    began = time.perf_counter()
-                    counts = await asyncio.gather(*(caller(operation, began + seconds) for _ in range(callers)))
-                    answer = sum(counts), time.perf_counter() - began
-            print(json.dumps(answer), flush=True)
+        await obey(node, written, write=lambda: node.propose(next(commands)), read=read)
+
+
+async def serve_effects(way: str, settings: NodeSettings, target: Path) -> None:
+    outbox, schema = Outbox(), "CREATE TABLE IF NOT EXISTS notes (text)"
+    outbox.sqlite("notes", target, schema=schema, effects={"add": "INSERT INTO notes VALUES (:text)"})
+    add = outbox.declare("add", resource="notes", payload=Note)
+
+    class Enqueuing(Register):
+        def apply(self, context: ApplyContext, command: bytes) -> None:
+            self.count, self.value = self.count + 1, command
+            add.enqueue(context, Note(command.decode()))
+
+    def put_and_enqueue(db: sqlite3.Connection, context: ApplyContext, command: bytes) -> None:
+        db.execute(PUT, (KEY, command))
+        add.enqueue(context, Note(command.decode()))
+
+    async def submit() -> None:
+        await (await outbox.submit(add, Note(VALUE.decode()))).result()
+
+    async def propose() -> None:
+        await (await node.propose(VALUE)).commands[0].result()
+
+    def written(*view: sqlite3.Connection) -> int | None:
+        with closing(sqlite3.connect(target)) as db:
+            [(effects,)] = db.execute("SELECT count(*) FROM notes")
+        return effects if not machine or effects == (count_puts(*view) if view else machine.count) else None
+
+    machine = {"memory": Enqueuing(), "sqlite": store(Path(f"{settings.data_dir}.db"), put_and_enqueue)}.get(way)
+    async with Node(settings, machine, outbox=outbox) as node:
+        await obey(node, written, write=propose if machine else submit)
+
+
+async def obey(
+    node: Node[Any, Any], written: Callable[..., object], **operations: Callable[[], Awaitable[Any]]
+) -> None:
+    async def caller(operation: str, end: float) -> int:
+        count, call = 0, operations[operation]
+        while not count or time.perf_counter() < end:
+            await call()
+            count += 1
+        return count
+
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        answer: object
+        match json.loads(line):
+            case ["role"]:
+                answer = node.status.role if node.status.leader else "none"
+            case ["count"]:
+                answer = await node.read(written, consistency="stale")
+            case [operation, callers, seconds]:
+                began = time.perf_counter()
+                counts = await asyncio.gather(*(caller(operation, began + seconds) for _ in range(callers)))
+                answer = sum(counts), time.perf_counter() - began
+        print(json.dumps(answer), flush=True)
 
 
 def serve_pysyncobj(name: str, own: str, others: dict[str, str], folder: Path, *, batched: bool) -> None:
@@ -160,6 +206,9 @@ def main() -> None:
     own = others.pop(name)
     if system in ("fencepost", "sqlite", "sqlite-spread"):
         asyncio.run(serve_fencepost(system, settings_of(name, own, others, Path(folder))))
+    elif system.startswith("effect-"):
+        settings = settings_of(name, own, others, Path(folder))
+        asyncio.run(serve_effects(system.removeprefix("effect-"), settings, Path(folder, "notes.db")))
     else:
         serve_pysyncobj(name, own, others, Path(folder), batched=system.endswith("batched"))
 

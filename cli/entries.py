@@ -132,8 +132,7 @@ def _outbox(data: bytes) -> dict[str, Any]:
             body = {name: value for name, value in body.items() if value or not name.endswith("_ns")}
             body |= {"metadata": dict(record.metadata)} if record.metadata else {}
         case Place():
-            body = asdict(record.enqueued) | {"payload": json_or_text(record.enqueued.payload)}
-            body["enqueued_by"] = body.pop("index")
+            body["enqueued"] = asdict(record.enqueued) | {"payload": json_or_text(record.enqueued.payload)}
         case Dispatch():
             body["attempts"] = [row._asdict() for row in body.pop("rows")]
         case Outcome():
@@ -209,6 +208,10 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"definitions of on_end: {', '.join(pairs) or 'none'}"
         case "enqueue":
             return "enqueue: the next follow-up takes this index"
+        case "place":
+            made = content["enqueued"]
+            what = "cancellation" if made["cancels"] else f"{made['resource']} {made['effect']}"
+            return f"place {made['id']} of entry {made['index']}: {what}"
         case "tick":
             return "tick: advances cluster time"
         case "retention":

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from fencepost import Effect, FencepostError, Leadership, Node, NodeSettings, Outbox
+from fencepost import ApplyContext, FencepostError, Leadership, Node, NodeSettings, Outbox
 
 PEERS = {"n1": "127.0.0.1:7011", "n2": "127.0.0.1:7012", "n3": "127.0.0.1:7013"}
 CLIENTS = {"n1": "127.0.0.1:7111", "n2": "127.0.0.1:7112", "n3": "127.0.0.1:7113"}
@@ -30,14 +30,27 @@ class Tick:
     tick: int
 
 
+outbox = Outbox()
+# The table has no unique key: fencepost does the deduplication.
+outbox.sqlite(
+    "runs",
+    "runs.db",
+    schema="CREATE TABLE IF NOT EXISTS runs(schedule TEXT, tick INTEGER)",
+    effects={"run": "INSERT INTO runs(schedule, tick) VALUES (:schedule, :tick)"},
+)
+run = outbox.declare("run", resource="runs", payload=Tick)
+
+
 class LastTicks:
     """The last committed tick of each schedule, from which a new leader continues."""
 
     def __init__(self) -> None:
         self.last: dict[str, int] = {}
 
-    def apply(self, index: int, term: int, command: Tick) -> None:
-        self.last[command.schedule] = max(command.tick, self.last.get(command.schedule, 0))
+    def apply(self, context: ApplyContext, command: Tick) -> None:
+        if command.tick == self.last.get(command.schedule, command.tick - 1) + 1:
+            self.last[command.schedule] = command.tick
+            run.enqueue(context, command, id=f"{command.schedule}@{command.tick}", lane=command.schedule)
 
     def snapshot(self) -> Iterable[bytes]:
         return [msgspec.msgpack.encode(self.last)]
@@ -46,38 +59,22 @@ class LastTicks:
         self.last = msgspec.msgpack.decode(b"".join(chunks), type=dict[str, int])
 
 
-def make_outbox() -> tuple[Outbox, Effect[Tick, dict[str, int]]]:
-    outbox = Outbox()
-    # The table has no unique key: fencepost does the deduplication.
-    outbox.sqlite(
-        "runs",
-        "runs.db",
-        schema="CREATE TABLE IF NOT EXISTS runs(schedule TEXT, tick INTEGER)",
-        effects={"run": "INSERT INTO runs(schedule, tick) VALUES (:schedule, :tick)"},
-    )
-    return outbox, outbox.declare("run", resource="runs", payload=Tick, result=dict[str, int])
-
-
-async def fire(node: Node[Tick, None], ticks: LastTicks, outbox: Outbox, run: Effect[Tick, dict[str, int]]) -> None:
-    """Fire due ticks until cancelled. Two leaders may overlap briefly; the ids prevent duplicates."""
+async def fire(node: Node[Tick, None], ticks: LastTicks) -> None:
+    """Fire due ticks until cancelled. Two leaders may overlap briefly; the machine takes only the next tick."""
     while True:
         try:
             last = await node.read(lambda: dict(ticks.last))
             for schedule, every_s in SCHEDULES.items():
                 due = int(time.time() / every_s)
                 for tick in range(last.get(schedule, due - 1) + 1, due + 1):  # Includes missed ticks.
-                    each = Tick(schedule, tick)
-                    handle = await outbox.submit(run, each, id=f"{schedule}@{tick}", lane=schedule)
-                    await handle.committed()
-                    await node.propose(each, id=f"{schedule}@{tick}")
+                    await node.propose(Tick(schedule, tick))
         except FencepostError as error:
-            print(error.code, error)  # Retrying with the same ids is safe.
+            print(error.code, error)  # Proposing a tick again is safe.
         await asyncio.sleep(0.05)
 
 
 async def serve(name: str) -> None:
     ticks = LastTicks()
-    outbox, run = make_outbox()
     settings = NodeSettings(
         cluster_id="cron",
         node_id=name,
@@ -95,7 +92,7 @@ async def serve(name: str) -> None:
         print("leads" if leadership.leads else f"follows {leadership.leader or 'nobody'}", "in term", leadership.term)
         if firing is not None:
             firing.cancel()
-        firing = asyncio.create_task(fire(node, ticks, outbox, run)) if leadership.leads else None
+        firing = asyncio.create_task(fire(node, ticks)) if leadership.leads else None
 
     async with Node(settings, ticks, outbox=outbox) as node:
         async for leadership in node.leadership():

@@ -163,3 +163,8 @@ def test_sqlite_store_is_compared_with_etcd() -> None:
 
 def test_sqlite_store_is_restarted_and_joined() -> None:
     assert "a fourth node joins in" in run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--ids")
+
+
+def test_effects_of_machines_are_compared_with_submissions() -> None:
+    options = "--rounds", "1", "--seconds", "0.2", "--callers", "8"
+    assert run("benchmarks.machine_effects", *options).count("x submit") == 4
