@@ -176,13 +176,14 @@ def test_redone_command_reports_its_success_only_once(shop, fails_first):
 
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("target", ["mail", "cards"])
-def test_endings_after_a_redo_wait_for_the_report_of_the_first_success(shop, target, restart):
-    provider, reported, is_stuck = shop.resources[target].inner, [], True
+@pytest.mark.parametrize("cancels_second", [False, True])
+def test_endings_after_a_redo_wait_for_the_report_of_the_first_success(shop, target, restart, cancels_second):
+    provider, reported, stuck = shop.resources[target].inner, [], "succeeded"
 
     def report(*arguments, apply=provider._apply):
         [attempt] = [each for each in arguments if hasattr(each, "payload")]
         ending = json.loads(attempt.payload)["state"]
-        if is_stuck and ending == "succeeded":
+        if ending == stuck:
             return again("not now")
         reported.append(ending)
         return apply(*arguments)
@@ -202,9 +203,18 @@ def test_endings_after_a_redo_wait_for_the_report_of_the_first_success(shop, tar
     shop.work()
     assert reported == []
     assert target in dict(causes(shop))
-    is_stuck = False
+    first, second, third = [each["id"] for each in shop.call("command.get", id="back").value["follow_ups"]]
+    if cancels_second:
+        shop.call("command.cancel", id=second)
+        shop.work()
+        assert shop.call("command.get", id=third).value["attempt"] == 0
+    stuck = "failed"
+    shop.call("command.retry", id=first)
+    shop.work()
+    assert reported == ["succeeded"] * (1 + cancels_second)
+    stuck = ""
     shop.work(120)
-    assert (reported, shop.findings()) == (["succeeded", "failed", "succeeded"], [])
+    assert (reported, shop.findings()) == (["succeeded", *["failed"][cancels_second:], "succeeded"], [])
 
 
 @pytest.mark.parametrize("cancel", [False, True])
