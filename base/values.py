@@ -214,12 +214,12 @@ def _with_plain_keys(value: Any) -> Any:
 
 def typed_decoder(type_: Any) -> msgspec.json.Decoder[Any]:
     """A JSON decoder for ``type_``. Numbers without a declared type are parsed exactly, as by :func:`parse`."""
-    return msgspec.json.Decoder(type_, float_hook=_number, dec_hook=_model)
+    return msgspec.json.Decoder(type_, float_hook=_number, dec_hook=make_model)
 
 
 def typed(value: Any, type_: Any) -> Any:
     """Convert a value to ``type_``. Raises ``msgspec.ValidationError``."""
-    return msgspec.convert(value, type_, str_keys=True, dec_hook=_model)
+    return msgspec.convert(value, type_, str_keys=True, dec_hook=make_model)
 
 
 def as_decimal(number: float | Decimal) -> Decimal:
@@ -338,7 +338,7 @@ def _other(source: Any) -> Any:
     return _Refused(f"type {type(source).__name__} is unsupported in JSON")
 
 
-def _model(type_: Any, value: Any) -> Any:
+def make_model(type_: Any, value: Any) -> Any:
     """Make a Pydantic model. It is given JSON text, because a strict model takes a date as a string only from JSON."""
     if not is_model(type_):
         return value

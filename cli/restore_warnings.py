@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
+from ..outbox.state.on_end import MACHINE
 
 _TREATMENT = {
     "fenced": "they are sent again, and the resource skips those that it has applied",
@@ -41,6 +42,8 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
                 f"unfinished commands of {resource} that may have been executed since: {len(due):,}; "
                 + _TREATMENT[active.guarantee if active else ""]
             )
+    if unplaced := sum(count for count, _ in machine.unplaced.commands.values()):
+        lines.append(f"further commands of the state machine that may have been executed since: {unplaced:,}")
     if expired and machine.level < 3:
         lines.append(f"commands past their deadline: {expired:,}; they wait until you run  fencepost cluster upgrade")
     if dead := sum(map(len, machine.dead.values())):
@@ -49,6 +52,8 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
     if machine.on_end:
         lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
+    if any(each.resource == MACHINE for each in machine.on_end.values()):
+        lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):
         lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
     if machine.level >= 2:

@@ -136,6 +136,8 @@ class BlockedLane(Struct):
     error: str
     waiting: int
     cancel_requested: bool | UnsetType = UNSET
+    invalid: bool | UnsetType = UNSET
+    """Whether the command was invalid when a state machine enqueued it."""
 
 
 class BlockedLanes(Struct):

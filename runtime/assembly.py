@@ -58,7 +58,6 @@ from .embedding.applying import ProposalApplier
 from .embedding.disk.driver import DiskDriver
 from .embedding.endings import Deliveries, MachineResource
 from .embedding.envelope import MACHINES_LEVEL
-from .embedding.feeding import ENDINGS
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
@@ -204,6 +203,7 @@ class WiredNode:
             self.sources,
             history=self.history.status,
             cluster_id=directory.cluster_id,
+            overbooked=self.service.admission.overbooked,
             stalled=lambda: {node: report.reason for node, report in sorted(stalls.reports().items())},
             stall_after_ns=settings.stall_after_ns,
         )
@@ -231,7 +231,7 @@ class WiredNode:
         """Make the outbox's limits apply to proposals, and let endings reach the application's state machine."""
         service = self.service
         service.demands_of = applier.demands_of
-        service.admission.demand_of_endings = lambda: applier.feeds.get(ENDINGS, {})
+        service.admission.demand_of_endings = lambda effect: applier.feeds.get(effect, {})
         if isinstance(target := self.resources.get(MACHINE), MachineResource):
             target.deliveries = Deliveries(
                 self.loop, self.machine, applier, service.admits_proposal, self.levels.require

@@ -24,7 +24,13 @@ from ..raft.node.observers import LoopObserver
 from .sources.coordinator import SourceCoordinator
 
 _LOG = get_logger("fencepost.health")
-_LASTING = {("resource", "stalled"), ("source", "stalled"), ("source", "undefined"), ("cluster", "clock")}
+_LASTING = {
+    ("cluster", "stalled"),
+    ("resource", "stalled"),
+    ("source", "stalled"),
+    ("source", "undefined"),
+    ("cluster", "clock"),
+}
 """These findings are unlikely to pass by themselves. An undefined effect often does, during a rolling release."""
 
 
@@ -40,6 +46,7 @@ class HealthMonitor(LoopObserver):
         *,
         history: Callable[[], HistoryStatus],
         cluster_id: str,
+        overbooked: Callable[[], list[str]],
         stalled: Callable[[], dict[str, str]],
         stall_after_ns: int,
     ) -> None:
@@ -49,6 +56,7 @@ class HealthMonitor(LoopObserver):
         self._sources = sources
         self._history = history
         self._stalled = stalled
+        self._overbooked = overbooked
         self._cluster_id = cluster_id
         self._stall_after_ns = stall_after_ns
         self.progress = ProgressWatch(loop, machine, effects, stall_after_ns)
@@ -98,6 +106,7 @@ class HealthMonitor(LoopObserver):
             enqueued_needs_upgrade=applied
             and self._machine.level < ENQUEUED_LEVEL
             and self._machine.unplaced != Unplaced(),
+            overbooked=self._overbooked() if leads else (),
             time_error_ns=loop.cluster_time.error_ns(),
             resources=resources,
             sources=sources,

@@ -118,6 +118,8 @@ class Facts:
     """Whether a new leader has yet to apply its log, or to measure the progress of its commands."""
     enqueued_needs_upgrade: bool = False
     """Whether what a state machine has enqueued waits for a higher feature level."""
+    overbooked: Sequence[str] = ()
+    """The resources that have so many scheduled commands that the leader refuses proposals."""
     time_error_ns: int = 0
     """How far cluster time is ahead of the clocks, or (negative) behind them, if the leader cannot correct that."""
     resources: Mapping[str, ResourceFacts] = field(default_factory=dict)

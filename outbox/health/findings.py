@@ -125,8 +125,12 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
         remedy = "correct the clock; if it is right, restart the node or run:  fencepost cluster step-down"
         yield found(Severity.DEGRADED, "clock", message, remedy)
     if facts.enqueued_needs_upgrade:
-        message = "the commands that the state machine has enqueued wait for a higher feature level"
+        message = "the state machine's commands, and the follow-ups behind them, wait for a higher feature level"
         yield found(Severity.DEGRADED, "stalled", message, "fencepost cluster upgrade")
+    for name in facts.overbooked:
+        message = "proposals are refused, because its scheduled commands have reached their limit"
+        remedy = "raise the resource's limit, or end some of them with:  fencepost command cancel ID"
+        yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy)
     if facts.catching_up:
         yield found(Severity.NOTICE, "starting", "the new leader has not examined its commands yet")
     for name, resource in facts.resources.items():

@@ -62,8 +62,9 @@ class Admission:
         """
         self.refused: Counter[str] = Counter()
         """The number of commands refused since the node started, by resource or :data:`UNDEFINED`."""
-        self.demand_of_endings: Callable[[], Demand] = dict
-        """What the state machine enqueues when it gets an ending."""
+        self.demand_of_endings: Callable[[str], Demand] = lambda effect: {}
+        """What the state machine enqueues when it gets a follow-up of this effect."""
+        self._overbooked: set[str] = set()
 
     def admit(self, keys: Sequence[object], commands: list[Command | None], now_ns: int) -> dict[int, str]:
         """Reserve capacity for a frame's commands until :meth:`release`. Returns the reasons for refusals, by position.
@@ -120,6 +121,8 @@ class Admission:
                 if reason or room.taken >= room.commands or room.taken_bytes >= room.payload_bytes:
                     refusals[position] = reason or self._reason(key[0], key[2], room)
                     self.refused[name] += 1
+                    if key[2] and name != UNDEFINED:
+                        self._overbooked.add(name)
                     break
             else:
                 for key, (commands, payload_bytes) in demand.items():
@@ -127,6 +130,11 @@ class Admission:
                     room.taken += commands
                     room.taken_bytes += payload_bytes
         return self._reserve(keys, reservation, refusals)
+
+    def overbooked(self) -> list[str]:
+        """The resources whose scheduled commands keep proposals out. Unlike a backlog, these may stay for months."""
+        self._overbooked = {name for name in self._overbooked if self.scheduled_share(name) >= 1}
+        return sorted(self._overbooked)
 
     def _reserve(self, keys: Sequence[object], reservation: _Reservation, refusals: dict[int, str]) -> dict[int, str]:
         last = next((at for at in reversed(range(len(keys))) if at not in refusals), None)
@@ -162,7 +170,7 @@ class Admission:
             if (on_end := self._state.on_end.get(effect)) is None:
                 break
             effect = (on_end.resource, on_end.effect)
-            beyond = self.demand_of_endings() if on_end.resource == MACHINE else ()
+            beyond = self.demand_of_endings(on_end.effect) if on_end.resource == MACHINE else ()
             for name in (on_end.resource, *(key[0] for key in beyond)):
                 room = self._due_room(name)
                 if room.commands <= 0 or room.payload_bytes <= 0:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
-from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, TypeVar, overload
 from uuid import UUID
 
@@ -23,7 +22,7 @@ from ..embedding.enqueuing import add_command
 from ..embedding.protocols import ApplyContext
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async
-from .ending import Ending
+from .to_machine import ToMachine, from_payload
 
 if TYPE_CHECKING:
     from .outbox import Outbox
@@ -35,8 +34,6 @@ Result = TypeVar("Result")
 
 Function = Callable[[EffectContext, P], R] | Callable[[EffectContext, P, Any], R]
 """A handler. The third argument is the transaction, if its resource provides one."""
-ToMachine = Callable[[Ending[Any, Any]], object]
-"""A class or function that makes a command of the state machine from an ending."""
 
 
 class Effect(Generic[P, R]):
@@ -66,7 +63,7 @@ class Effect(Generic[P, R]):
         self.on_end: AnyOnEnd | None = None
         self._to_machine: Callable[[bytes], object] | None = None
         if callable(on_end) and not isinstance(on_end, Effect):
-            self._to_machine, on_end = _from_ending(name, on_end, payload, result), OnEnd(MACHINE, f"{resource}.{name}")
+            self._to_machine, on_end = from_payload(name, on_end, payload, result), OnEnd(MACHINE, f"{resource}.{name}")
         if on_end is not None:
             target = _checked_on_end(name, on_end)
             self.on_end = OnEndInLane(*target) if on_end_in_lane else target
@@ -221,22 +218,6 @@ class InferringDefiner(Protocol[Request, Result]):
 
     @overload
     def __call__(self, function: Function[Request, Awaitable[Result] | Result], /) -> Effect[Request, Result]: ...
-
-
-def _from_ending(name: str, make: ToMachine, payload: Any, result: Any) -> Callable[[bytes], object]:
-    """A function from a follow-up's payload to the machine's command. The ending has the types of its effect."""
-    try:
-        inspect.signature(make).bind(None)
-        fits = not inspect.iscoroutinefunction(make)
-    except (TypeError, ValueError):
-        fits = False
-    if not fits:
-        raise ConfigurationError(
-            f"effect {name!r}: on_end must be an effect, or make a command of the state machine",
-            next_step="for a command, pass a class or a plain function that takes an Ending as its only argument",
-        )
-    decoder = cache(lambda: typed_decoder(Ending[payload, result]))
-    return lambda data: make(decoder().decode(data))
 
 
 def _checked_on_end(name: str, on_end: object) -> OnEnd:

@@ -33,10 +33,11 @@ from ..sources.sqlite_unread import check_file
 from .annotations import check_type, payload_type_of, result_type_of
 from .database.resource import check_handler
 from .definitions import Retry
-from .effects import Definer, Effect, InferringDefiner, ToMachine
+from .effects import Definer, Effect, InferringDefiner
 from .ending import Ending
 from .handle import Handle
 from .resources import OutboxResources
+from .to_machine import ToMachine
 
 P = TypeVar("P")
 R = TypeVar("R")

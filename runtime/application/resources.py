@@ -26,7 +26,7 @@ from ...resources.sqlite.effect import SqliteEffect
 from ...resources.sqlite.settings import Settings as SqliteSettings
 from ..config.extensions import Declared, Extensions
 from ..config.settings import NodeConfiguration
-from ..embedding.endings import MachineResource
+from ..embedding.endings import FOR_EVER, MachineResource
 from ..embedding.submitting import Submissions
 from ..sources.settings import SourceSettings
 from .database.resource import DatabaseResource
@@ -377,7 +377,7 @@ class OutboxResources:
             raise ConfigurationError(
                 f"endings for the machine need the name {MACHINE!r}", next_step="rename your resource"
             )
-        return {MACHINE: Definition(MachineResource(to_command, configuration.cluster.id))}
+        return {MACHINE: Definition(MachineResource(to_command, configuration.cluster.id), FOR_EVER)}
 
     def _source_settings(self) -> dict[str, SourceSettings]:
         return {name: source_of(name, table) for name, table in self._sources.copy().items()}

@@ -31,7 +31,7 @@ from .envelope import (
     encode_result,
     unwrap,
 )
-from .feeding import ENDINGS, Feeds
+from .feeding import Feeds
 from .program import Program
 from .protocols import AnyMachine, ApplyContext, Digesting, takes_context
 
@@ -160,11 +160,11 @@ class ProposalApplier(Generic[C, R]):
         endings, name = self.ids.endings, ending.operation_id
         status, detail, is_new = int(Status.INVALID), "", False
         if ending.term != entry.term:
-            detail = "its leader was deposed"
+            status, detail = REJECTED, "its leader was deposed"
         elif endings.get(name) == DELIVERED:
             status = APPLIED
         elif self._skips(entry) or endings.get(name) == ending.position:
-            # The retries are skipped too, or they would stop the cluster again. A redrive is tried.
+            # The next leader's attempt is skipped too, or it would stop the cluster again. A redrive is tried.
             endings[name], detail = ending.position, _SKIPPED
         else:
             (status, _, detail), is_new = self._apply(entry, ending), True
@@ -223,7 +223,7 @@ class ProposalApplier(Generic[C, R]):
         self.applied += 1
         names = ""
         if self.enqueued:
-            self.feeds.learn(ENDINGS if type(envelope) is Delivery else type(command), self.enqueued)
+            self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
             names = encode_names(self.enqueued)
         try:
             data = own_bytes(self._results.encode(result))

@@ -57,12 +57,11 @@ class Awaited(LoopObserver):
         self._placed = outbox.placed
         self.decode: Callable[[CommandRecord], Any] = lambda command: json_or_text(command.result)
         owner, by_clients = OwnerLoop(), loop.outcomes_awaited
-        # ``dataclasses.asdict`` copies the fields of a result deeply, and a function is not copied.
         self._on_owner_loop = lambda handle, timeout_s: owner.run(self._result(handle, timeout_s))
         loop.outcomes_awaited = lambda: bool(self._unfinished) or by_clients()
 
     def handles(self, applied: ApplyResult) -> tuple[EnqueuedCommand, ...]:
-        time_ns, names = decode_names(applied.detail)
+        time_ns, names = decode_names(applied)
         index, wait = applied.index, self._on_owner_loop
         return tuple([EnqueuedCommand(name, (index, at), time_ns, wait) for at, name in enumerate(names) if name])
 

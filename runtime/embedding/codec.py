@@ -11,6 +11,8 @@ from typing import Any, Generic, Protocol, TypeVar, get_type_hints
 import msgspec
 
 from ...base.errors import CommandInvalid, ConfigurationError
+from ...base.foreign import is_model
+from ...base.values import make_model, plain
 from .fields import Fields
 from .protocols import takes_context
 
@@ -35,14 +37,14 @@ class Codec(Protocol[T]):
 
 
 class MsgpackCodec(Generic[T]):
-    """A msgpack codec for the types msgspec supports: builtins, dataclasses, named tuples, typed dicts, structs."""
+    """A msgpack codec for builtins, dataclasses, named tuples, typed dicts, msgspec structs and Pydantic models."""
 
     def __init__(self, type_: Any = Any) -> None:
         """Decode and validate values as ``type_``. Raises :class:`ConfigurationError` if it is unsupported."""
         # Sort keys, so that insertion order does not change the encoding.
-        self._encoder = msgspec.msgpack.Encoder(order="deterministic")
+        self._encoder = msgspec.msgpack.Encoder(order="deterministic", enc_hook=_dump_model)
         try:
-            self._decoder = msgspec.msgpack.Decoder(type_)
+            self._decoder = msgspec.msgpack.Decoder(type_, dec_hook=make_model)
         except (TypeError, ValueError) as error:
             raise ConfigurationError(
                 f"msgpack cannot tell values of {type_} apart: {error}",
@@ -55,11 +57,19 @@ class MsgpackCodec(Generic[T]):
             return self._encoder.encode(value)
         except TypeError:
             # The encoder sorts only keys that are strings, but this conversion also sorts numbers, UUIDs and tuples.
-            return msgspec.msgpack.encode(msgspec.to_builtins(value, order="deterministic", builtin_types=_NATIVE))
+            return msgspec.msgpack.encode(
+                msgspec.to_builtins(value, order="deterministic", builtin_types=_NATIVE, enc_hook=_dump_model)
+            )
 
     def decode(self, data: bytes) -> T:
         value: T = self._decoder.decode(data)
         return value
+
+
+def _dump_model(value: object) -> object:
+    if not is_model(type(value)):
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    return plain(value)
 
 
 def checked(codec: Codec[T], value: T, what: str) -> bytes:

@@ -8,6 +8,7 @@ with its change, and forgets the id only when a leader has seen that the outbox 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from typing import Any
 
 from ...base.errors import FencepostError
 from ...base.token import FencingToken
+from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.on_end import MACHINE, is_follow_up_id
@@ -30,6 +32,8 @@ from .codec import checked
 from .dedupe import DELIVERED
 from .envelope import MACHINES_LEVEL, Delivery, Status, decode_result, encode_envelope
 
+FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
+"""An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""
 BATCH_LIMIT = 128
 _FORGOTTEN_AT_ONCE = 4 * BATCH_LIMIT
 _NEVER_AGAIN = (CommandState.SUCCEEDED, CommandState.CANCELLED)
@@ -51,7 +55,9 @@ class Deliveries:
     def propose(self, term: int, commands: Mapping[Attempt, bytes], done: Callable[[_Outcomes], None]) -> None:
         sink, entries, forget = _Sink(len(commands), done), {}, self._finished()
         for attempt, command in commands.items():
-            entry = encode_envelope(Delivery(attempt.operation_id, None, command, term, attempt.index, forget))
+            entry = encode_envelope(
+                Delivery(attempt.operation_id, None, command, term, attempt.index, forget, attempt.effect)
+            )
             if refusal := self._refusal(term, attempt, entry):
                 sink.end([attempt], refusal)
             else:
@@ -90,8 +96,12 @@ class _Sink(ProposalSink):
 
     def applied(self, keys: Sequence[Attempt], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         for key, result in zip(keys, map(decode_result, results), strict=True):
-            is_applied = result.status in (Status.APPLIED, Status.RESULT_LOST)
-            self.end([key], succeeded(_RESULT) if is_applied else again(f"the machine refused it: {result.detail}"))
+            if result.status in (Status.APPLIED, Status.RESULT_LOST):
+                self.end([key], succeeded(_RESULT))
+            elif result.status == Status.INVALID:
+                self.end([key], failed(result.detail, final=True))
+            else:
+                self.end([key], again(f"the machine refused it: {result.detail}"))
 
     def refused(self, keys: Sequence[Attempt], code: str, leader: str) -> None:
         self.end(keys, BEHIND)

@@ -23,6 +23,7 @@ import msgspec
 
 from ...base.errors import ConfigurationError, TransportError
 from ...outbox.state.codec import Enqueued
+from ...outbox.state.enqueued import default_id
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
@@ -79,6 +80,8 @@ class Delivery(Envelope, frozen=True):
     """The follow-up's lane position, which changes when it is redriven."""
     forget: list[str]
     """The follow-ups that will never be delivered again."""
+    effect: str = ""
+    """The follow-up's effect."""
 
 
 class Status(IntEnum):
@@ -164,13 +167,18 @@ def unwrap(data: bytes) -> tuple[bytes, list[str] | None]:
 
 
 def encode_names(enqueued: Sequence[Enqueued]) -> str:
-    """The entry's time and then the ids, each on a line. A cancellation has an empty line."""
-    return "\n".join([str(enqueued[0].time_ns), *["" if each.cancels else each.id for each in enqueued]])
+    """The entry's time and then the ids, each on a line. A default id is a tab, and a cancellation is empty."""
+    index, time_ns = enqueued[0].index, enqueued[0].time_ns
+    lines = [str(time_ns)]
+    for each in enqueued:
+        lines.append("" if each.cancels else "\t" if each.id == default_id(index, time_ns, each.number) else each.id)
+    return "\n".join(lines)
 
 
-def decode_names(detail: str) -> tuple[int, list[str]]:
-    time_ns, *names = detail.split("\n")
-    return int(time_ns), names
+def decode_names(applied: ApplyResult) -> tuple[int, list[str]]:
+    first, *names = applied.detail.split("\n")
+    time_ns = int(first)
+    return time_ns, [default_id(applied.index, time_ns, at) if name == "\t" else name for at, name in enumerate(names)]
 
 
 def encode_result(applied: ApplyResult) -> bytes:

@@ -13,14 +13,15 @@ from ...outbox.state.codec import Enqueued
 
 EFFECTS_MAX = 64
 """The most effects that are remembered for one kind. A machine could take their names from its commands."""
-ENDINGS = None
-"""The kind of all commands that are endings."""
 
 
-class Feeds(dict[type | None, Demand]):
-    """By the class of the machine's command. A demand is replaced and never changed, since another thread reads it."""
+class Feeds(dict[type | str, Demand]):
+    """By the class of the machine's command or, for an ending, by the effect of its follow-up.
 
-    def learn(self, kind: type | None, enqueued: Sequence[Enqueued]) -> None:
+    A demand is replaced and never changed, since another thread reads it.
+    """
+
+    def learn(self, kind: type | str, enqueued: Sequence[Enqueued]) -> None:
         latest: dict[tuple[str, str, bool], tuple[int, int]] = {}
         for each in enqueued:
             if not each.cancels:

@@ -261,5 +261,7 @@ def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R
         result = results.decode(applied.result)
     except Exception as error:  # A custom codec may raise anything.
         raise ResultLost(f"applied at index {applied.index}, but its result cannot be decoded: {error}") from error
-    commands = awaited.handles(applied) if applied.detail else ()
-    return Applied(result, applied.index, applied.term, applied.replayed, commands)
+    made = Applied(result, applied.index, applied.term, applied.replayed)
+    if applied.detail:
+        object.__setattr__(made, "_commands", awaited.handles(applied))
+    return made

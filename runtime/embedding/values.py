@@ -13,8 +13,14 @@ C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
 
+class _HasCommands:
+    """Programs serialise the fields of :class:`Applied`, and a handle cannot be serialised. So this is no field."""
+
+    __slots__ = ("_commands",)
+
+
 @dataclass(frozen=True, slots=True)
-class Applied(Generic[R_co]):
+class Applied(_HasCommands, Generic[R_co]):
     """The result of a committed and applied proposal."""
 
     result: R_co
@@ -23,8 +29,11 @@ class Applied(Generic[R_co]):
     term: int
     replayed: bool
     """True if the id had already been applied: ``result`` is the original result and the state is unchanged."""
-    commands: tuple[EnqueuedCommand, ...] = ()
-    """The commands that ``apply`` has enqueued, in that order."""
+
+    @property
+    def commands(self) -> tuple[EnqueuedCommand, ...]:
+        """The commands that ``apply`` has enqueued, in that order. A copy of this object has none."""
+        return getattr(self, "_commands", ())
 
 
 @dataclass(frozen=True, slots=True)

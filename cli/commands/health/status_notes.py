@@ -129,6 +129,8 @@ def _next_step(lane: BlockedLane) -> str:
         return f"check the resource, then resolve it:  {suggested('command show', lane.id, '--history')}"
     if lane.reason == "dead" and lane.cancel_requested:
         return f"its cancellation was requested, so give it up:  {suggested('command discard', lane.id)}"
+    if lane.invalid:
+        return f"it can never run, so give it up:  {suggested('command discard', lane.id)}"
     if lane.reason == "dead":
         return f"discard it, or fix the cause and run:  {suggested('command redrive', lane.id)}"
     if lane.reason == "held":

@@ -24,6 +24,7 @@ from msgspec import UNSET
 
 from ...state.codec import TIME_NS_MAX
 from ...state.command_state import CommandState
+from ...state.receipt import was_invalid
 from ...state.record import TERMINAL, CommandRecord
 from ...status import BlockedLane, BlockedLanes
 from ..scans import drop_outdated
@@ -295,8 +296,8 @@ class DispatchQueue:
             head = lane[0]
             reason = "expired" if head.state in (_COMMITTED, _RETRY_WAIT) else head.state.value
         waiting = len(lane) - (bool(lane) and lane[0] is head)
-        unwanted = bool(head.cancel_ns) or UNSET
-        return BlockedLane(name, reason, head.operation_id, head.effect, head.attempt, head.error, waiting, unwanted)
+        flags = bool(head.cancel_ns) or UNSET, was_invalid(head.receipt) or UNSET
+        return BlockedLane(name, reason, head.operation_id, head.effect, head.attempt, head.error, waiting, *flags)
 
     # -- taking -----------------------------------------------------------------------------------
 

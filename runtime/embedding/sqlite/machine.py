@@ -126,9 +126,11 @@ class SqliteMachine(DiskStateMachine[C, R]):
             for statement in _CREATE:
                 database.writer.own(statement)
             try:
-                self._take_step(database.writer, ApplyContext(0, 0, 0))
+                self._take_step(database.writer, context := ApplyContext(0, 0, 0))
             except sqlite3.Error as error:
                 raise ConfigurationError(f"the schema of {self} fails: {error}", next_step="correct it") from error
+            if context._close():
+                raise ConfigurationError(f"the schema of {self} enqueues a command", next_step="do that in a migration")
             database.writer.own("COMMIT")
             database.empty_wal()
 

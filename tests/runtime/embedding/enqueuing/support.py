@@ -42,7 +42,7 @@ class Cancel(msgspec.Struct, tag=True):
 
 
 class Settled(msgspec.Struct, tag=True):
-    ending: Ending[Payout, str]
+    ending: Ending[Payout | None, str]
 
 
 Change = Pay | Cancel | Settled

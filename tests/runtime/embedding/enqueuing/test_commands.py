@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
+import shutil
 from dataclasses import asdict, dataclass
 
 import pytest
 
-from fencepost import Busy, Command, CommandFailed, OutcomeUnknown, ProposalRejected, SqliteMachine, enqueue
+from fencepost import Busy, Command, CommandFailed, Outbox, OutcomeUnknown, ProposalRejected, SqliteMachine, enqueue
 from fencepost.api.cluster import UpgradeCluster
 from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.base.errors import WrongState
@@ -15,6 +17,7 @@ from fencepost.outbox.dispatch.follow_ups import FollowUps
 
 from ....waiting import eventually_async
 from ..disk.support import simulated
+from ..test_upgrades import cli
 from .support import Cancel, Pay, Payout, Shop, both
 
 
@@ -29,7 +32,8 @@ async def test_a_follower_awaits_the_commands_and_a_repeat_names_the_same(on_dis
         node = cluster.nodes[await cluster.follower()]
         applied = await node.propose(Pay("ann", lane="a", times=20), id="w")
         assert [await each.result() for each in applied.commands] == ["paid ann"] * 20
-        assert shop.paid == [each["operation_id"] for each in asdict(applied)["commands"]]
+        assert shop.paid == [each.operation_id for each in applied.commands]
+        assert list(asdict(pickle.loads(pickle.dumps(applied)))) == ["result", "index", "term", "replayed"]
         assert (await shop.client.get(shop.paid[0])).enqueued_by == applied.index
         await shop.endings()
         await node.snapshot()
@@ -154,6 +158,57 @@ async def test_commands_without_an_index_count_against_the_limit(monkeypatch):
             await shop.propose(Pay("ann"), timeout_s=1)
         with pytest.raises(Busy):
             await shop.client.submit(Command("c", "bank", "pay"), timeout_s=1)
+
+
+@simulated
+async def test_scheduled_commands_that_keep_proposals_out_are_reported():
+    async with (shop := Shop(max_pending=1)).running(1):
+        await shop.propose(Pay("ann", id="a", in_s=10**7))
+        assert await shop.causes() == []
+        with pytest.raises(Busy):
+            await shop.propose(Pay("bob"), timeout_s=1)
+        assert await shop.causes() == ["stalled"]
+        await shop.client.cancel("a")
+        assert (await shop.causes(), await (await shop.command(Pay("bob"))).result()) == ([], "paid bob")
+
+
+@pytest.mark.slow
+async def test_an_invalid_command_blocks_a_lane_of_a_configured_resource_until_it_is_discarded():
+    config = """
+    [resources.bank]
+    kind = "sqlite"
+    path = "bank.db"
+    on_dead = "block"
+    schema = "CREATE TABLE IF NOT EXISTS paid (name)"
+    effects.pay.sql = "INSERT INTO paid VALUES (:to)"
+    """
+    shop, outbox = Shop(), Outbox()
+    shop.pay = outbox.declare("pay", resource="bank", payload=Payout)
+    async with shop.running(1, outbox=outbox, config=config) as cluster:
+        await (await shop.command(Pay("ann", lane="l"))).result()
+        bad, behind = await shop.propose(Pay(7, id="bad", lane="l")), await shop.command(Pay("bob", lane="l"))
+        await eventually_async(lambda: behind.operation_id in shop.state("n1").commands)
+        assert "fencepost command discard bad" in await cli(cluster, "status")
+        assert f"entry {bad.index}" in await cli(cluster, "command", "show", "bad")
+        await cli(cluster, "command", "discard", "bad", "--yes")
+        await behind.result()
+
+
+@pytest.mark.slow
+async def test_after_a_restore_a_waiting_cancellation_is_not_certain_and_default_ids_are_new(tmp_path, monkeypatch):
+    async with (shop := Shop()).running(1) as cluster:
+        keep_in_queue(monkeypatch)
+        await shop.propose(Pay("ann", id="a", then="cancel"))
+        await cluster.nodes["n1"].backup(tmp_path / "backup")
+        monkeypatch.undo()
+        await (await shop.command(Pay("bob"))).result()
+        await cluster.stop("n1")
+        shutil.rmtree(cluster.folder)
+        said = await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1", "-o", "json")
+        assert "machine that may have been executed since: 1" in said
+        await cluster.start()
+        await (await shop.command(Pay("bob"))).result()
+        assert (shop.state("n1").commands["a"].state, len(set(shop.paid))) == ("in-doubt", 2)
 
 
 @dataclass

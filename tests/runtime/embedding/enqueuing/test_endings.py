@@ -4,22 +4,35 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import aclosing
+from datetime import date
 
 import pytest
 
-from fencepost import Command, CommandFailed, CommandInvalid, ConfigurationError, ProposalRejected, ProposalRetention
+from fencepost import (
+    Busy,
+    Command,
+    CommandFailed,
+    CommandInvalid,
+    ConfigurationError,
+    Ending,
+    ProposalRejected,
+    ProposalRetention,
+)
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
+from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.envelope import Delivery, encode_envelope
 
 from ....waiting import eventually_async
 from ..disk.support import simulated
-from .support import Cancel, Pay, Settled, Shop, both
+from .support import Cancel, Pay, Payout, Settled, Shop, both
 
 
-async def dead_ending(shop):
-    state = shop.state(await shop.cluster.leader())
-    dead = await eventually_async(lambda: state.dead.get("state-machine"), interval_s=1)
-    return next(iter(dead.values()))
+async def waiting_ending(shop, attempts):
+    pending = shop.state(await shop.cluster.leader()).pending
+    found = await eventually_async(
+        lambda: [each for each in pending.get("state-machine", {}).values() if each.failures >= attempts], interval_s=1
+    )
+    return found[0]
 
 
 @both
@@ -62,24 +75,76 @@ async def test_an_ending_whose_outcome_was_lost_is_not_applied_again(on_disk, sn
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["rejected", "not made", "skipped"])
+@pytest.mark.parametrize("error", ["not now", "does not fit"])
 @simulated
-async def test_an_ending_that_the_machine_does_not_take_is_a_dead_letter_until_it_is_redriven(fault):
-    shop = Shop(on_disk=True, on_end=lambda ending: 7 if fault == "not made" else Settled(ending))
-    shop.error_at_ending = {"rejected": ProposalRejected, "skipped": KeyError}.get(fault)
+async def test_an_ending_that_the_machine_does_not_take_keeps_its_place_until_the_program_is_corrected(error):
+    shop = Shop(on_disk=True, on_end=lambda ending: 7 if error == "does not fit" else Settled(ending))
+    shop.error_at_ending = ProposalRejected
     async with shop.running(1) as cluster:
-        await shop.propose(Pay("ann", id="a"))
-        if fault == "skipped":
-            await asyncio.gather((node := cluster.nodes["n1"]).stopped(), return_exceptions=True)
-            cluster._options["skip_entries"] = [node._started.server.applier.failure.index]
-            await cluster.restart()
-        dead = await dead_ending(shop)
-        assert {"rejected": "not now", "not made": "does not fit", "skipped": "skip_entries"}[fault] in dead.error
-        assert (await shop.endings(), "dead" in await shop.causes()) == ([], True)
-        fault = shop.error_at_ending = None
+        await shop.propose(Pay("nobody", id="a"))
+        assert error in (await waiting_ending(shop, 12)).error
+        assert "errors" in await shop.causes()
+        error = shop.error_at_ending = shop.declines = None
+        await shop.client.redrive("a")
         await cluster.restart()
-        await shop.client.redrive(dead.operation_id)
+        assert await shop.endings() == [["a", "failed", "nobody"], ["a", "succeeded", "nobody"]]
+
+
+@both
+@simulated
+async def test_a_skipped_ending_fails_and_can_be_redriven(on_disk):
+    async with (shop := Shop(on_disk)).running(1) as cluster:
+        shop.error_at_ending = KeyError
+        await shop.propose(Pay("ann", id="a"))
+        await asyncio.gather((node := cluster.nodes["n1"]).stopped(), return_exceptions=True)
+        cluster._options["skip_entries"] = [node._started.server.applier.failure.index]
+        await cluster.restart()
+        assert await shop.endings() == []
+        shop.error_at_ending = None
+        await cluster.restart()
+        await shop.client.redrive((await shop.client.get("a")).follow_ups[0].id)
         assert await shop.endings() == [["a", "succeeded", "ann"]]
+
+
+def expecting_request(ending: Ending[Payout, str]):
+    return Settled(ending)
+
+
+@simulated
+async def test_an_ending_without_its_request_waits_unless_the_machine_expects_that():
+    async with (shop := Shop(on_end=expecting_request)).running(1) as cluster:
+        await shop.propose(Pay(7))
+        waiting = await waiting_ending(shop, 1)
+        assert "Ending[Request | None, Result]" in waiting.error
+        await cluster.restart()
+        await shop.client.cancel(waiting.operation_id)
+        assert await shop.endings() == []
+
+
+@simulated
+async def test_a_resource_that_endings_have_filled_refuses_only_the_work_that_leads_there():
+    shop = Shop()
+    shop.outbox.handlers("mail", guarantee="keyed", max_pending=1)
+    mail = shop.outbox.effect("send", resource="mail")(lambda context, text: None)
+    shop.outbox.effect("ping", resource="bank", on_end=lambda _: Cancel("-"))(lambda context, payload: None)
+    shop.act = lambda context, change, _: type(change) is Settled and mail.enqueue(context, "hello")
+    async with shop.running(1):
+        await shop.client.pause("mail")
+        await shop.client.submit(Command("a", "bank", "pay", "", {"to": "ann"}))
+        await eventually_async(lambda: shop.state("n1").pending.get("mail"))
+        assert (await shop.client.submit(Command("b", "bank", "ping"))).state == "succeeded"
+        with pytest.raises(Busy):
+            await shop.client.submit(Command("c", "bank", "pay", "", {"to": "bob"}), timeout_s=1)
+
+
+@pytest.mark.slow
+def test_a_command_can_hold_an_ending_with_pydantic_models():
+    import pydantic
+
+    model = pydantic.create_model("Order", day=(date, ...))
+    ending = Ending(command_id="a", resource="r", effect="e", state="failed", request=model(day=date(2020, 1, 2)))
+    codec = MsgpackCodec(Ending[model, str])
+    assert codec.decode(codec.encode(ending)) == ending
 
 
 @simulated

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from fencepost import ApplyContext, Command, CommandInvalid, ConfigurationError
+from fencepost import ApplyContext, Command, CommandInvalid, ConfigurationError, SqliteMachine
 from fencepost.testing import StateMachineFaulty, check_state_machine, enqueued
 
 from ..disk.support import simulated
@@ -32,6 +32,14 @@ def test_the_check_compares_what_is_enqueued(on_disk):
     shop.payout = lambda to: Payout(f"{to}{next(numbers)}")
     with pytest.raises(StateMachineFaulty, match=r"not deterministic.*enqueued\[0\].payload"):
         check_state_machine(shop.machine, [Pay("ann")], other_processes=False)
+
+
+def test_a_schema_cannot_enqueue(tmp_path):
+    def schema(db, context):
+        Shop().pay.enqueue(context, Payout("ann"))
+
+    with pytest.raises(ConfigurationError, match="enqueues a command"):
+        SqliteMachine(tmp_path / "state", schema=schema, apply=lambda *_: None).open()
 
 
 @simulated
