@@ -10,6 +10,7 @@
 #   make outbox    100,000 commands and transactions, and 20 releases, under faults; build/outbox.json
 #   make judge     a shop on real processes under faults, judged from outside; see ARGS=--help
 #   make store     a store on SQLite in five processes, under faults and an upgrade; see ARGS=--help
+#   make bank      20,000 withdrawals of examples/bank in five processes, under faults; see ARGS=--help
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
@@ -29,7 +30,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox judge store soak bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge store bank soak bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -79,6 +80,10 @@ judge: $(VENV)/dev.stamp
 
 store: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.store $(ARGS)
+	@$(TOOK)
+
+bank: $(VENV)/dev.stamp
+	$(PY) -m fencepost.jepsen.rigs.bank $(ARGS)
 	@$(TOOK)
 
 soak: $(VENV)/dev.stamp

@@ -63,7 +63,12 @@ ONLY_THESE = {
     ("transport", "outbox.state"): ("outbox.state.codec", "outbox.state.command_state"),
 }
 """For an importer and a package, the only modules of that package that the importer may use."""
-APPLICATIONS = ("jepsen.rigs.judge.shop", "jepsen.rigs.store.serving", "jepsen.rigs.store.store")
+APPLICATIONS = (
+    "jepsen.rigs.bank.program",
+    "jepsen.rigs.judge.shop",
+    "jepsen.rigs.store.serving",
+    "jepsen.rigs.store.store",
+)
 """The programs that the rigs test, which are written as a user would write them."""
 
 

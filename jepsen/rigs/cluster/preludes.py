@@ -70,3 +70,13 @@ from fencepost import SqliteMachine
 SqliteMachine.restore = lambda self, chunks, index, bookmark: list(chunks)
 """
 """A store on SQLite reads a snapshot, but keeps its old state."""
+
+APPLIES_ENDINGS_TWICE = """
+from fencepost.runtime.embedding.applying import ProposalApplier
+def deliver(self, entry, ending, true=ProposalApplier._deliver):
+    if entry.index % 100 == 0:
+        self._apply(entry, ending)
+    return true(self, entry, ending)
+ProposalApplier._deliver = deliver
+"""
+"""Every node gives its machine about one ending in a hundred twice."""

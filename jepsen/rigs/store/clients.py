@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
-from collections import Counter
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -14,6 +12,7 @@ from typing import Any
 from ....base.errors import CheckFailed
 from ...cluster.local import until
 from .programs import WITHIN_S, Programs, Unanswered
+from .runner import Workload
 from .store import TIMEOUT_S
 
 KEYS = ("a", "b", "c", "d", "e")
@@ -22,17 +21,15 @@ PAUSE_S = 0.08
 """The mean pause between two operations of a client."""
 
 
-class Clients:
+class Clients(Workload):
     """Each change is retried under its id until it is answered, so no outcome stays unknown."""
 
     def __init__(self, programs: Programs, seed: int, consistency: str) -> None:
+        super().__init__(programs, seed, pause_s=PAUSE_S, timeout_s=TIMEOUT_S)
         self.history: list[dict[str, Any]] = []
         self.answers: list[tuple[dict[str, Any], dict[str, Any]]] = []
         """Each change with its first answer."""
-        self.counts: Counter[str] = Counter()
-        self.ending = False
-        self._programs, self._consistency = programs, consistency
-        self._chance = random.Random(f"clients {seed}")
+        self._consistency = consistency
         self._values = count(1)
         self._seen: dict[str, int | None] = {}
 
@@ -55,9 +52,6 @@ class Clients:
         """Wait until every node has answered a read. A linearizable one shows that its file has all changes."""
         for node in self._programs.nodes:
             await until(partial(self._read, 0, node, KEYS[0]), within_s=WITHIN_S, what=f"a last read on {node}")
-
-    async def _pause(self) -> None:
-        await asyncio.sleep(self._chance.uniform(0, 2 * PAUSE_S) * (8 if self._programs.launching else 1))
 
     async def _reader(self, process: int, node: str) -> None:
         while not self.ending:
@@ -105,18 +99,6 @@ class Clients:
         if (again := await self._insist(node, request)) != first:
             raise CheckFailed(f"{request['id']} was answered with {first}, and later with {again}")
         self.counts["repeats"] += 1
-
-    async def _insist(self, node: str, request: dict[str, Any]) -> Any:
-        deadline = time.monotonic() + WITHIN_S
-        while time.monotonic() < deadline:
-            with suppress(Unanswered):
-                answer = await self._programs.ask(node, request, within_s=1.5 * TIMEOUT_S)
-                self.counts[f"changes on {node}"] += 1
-                return answer
-            self.counts["retries"] += 1
-            node = self._chance.choice(self._programs.nodes)
-            await self._pause()
-        raise CheckFailed(f"no node answered {request['id']} within {WITHIN_S:g} s")
 
     def _record(self, process: int, began: int, **fields: object) -> None:
         times = {"invoke": began, "return": time.monotonic_ns()}

@@ -10,16 +10,16 @@ import asyncio
 import random
 import shutil
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ....base.errors import CheckFailed
 from ...cluster.local import until
 from ...cluster.network import LocalNetwork
-from .programs import SNAPSHOT_ENTRIES, WITHIN_S, Programs
+from .programs import WITHIN_S, Programs
 
 
 class Nemesis:
-    """``answered()`` is the number of commands that the workload has had answered. ``note`` gets a line per fault."""
+    """``answered()`` counts the workload's finished commands, one per log entry. ``note`` gets a line per fault."""
 
     def __init__(
         self,
@@ -40,15 +40,19 @@ class Nemesis:
         self._programs, self._network, self._answered, self._note = programs, network, answered, note
         self._chance = random.Random(f"faults {seed}")
 
+    def round(self) -> list[str]:
+        """Every fault once, in random order."""
+        return self._chance.sample(list(self.faults), len(self.faults))
+
     def plan(self, rounds: int) -> list[str]:
-        """Every fault once a round, in random order. The upgrades of the nodes are spread over the middle third."""
-        steps = [name for _ in range(rounds) for name in self._chance.sample(list(self.faults), len(self.faults))]
+        """Several rounds. The upgrades of the nodes are spread over the middle third."""
+        steps = [name for _ in range(rounds) for name in self.round()]
         third = len(steps) // 3
         for _ in self._programs.nodes:
             steps.insert(self._chance.randint(third, len(steps) - third), "upgrade")
         return steps
 
-    async def run(self, steps: list[str]) -> None:
+    async def run(self, steps: Iterable[str]) -> None:
         """Leaves all nodes running. Raises :class:`CheckFailed` if a fault has no effect or the cluster gets stuck."""
         await self._progress()
         for name in steps:
@@ -60,7 +64,7 @@ class Nemesis:
                 await self.faults[name](victims)
             self.counts[name] += 1
             # The next step may find nodes that are still catching up.
-            await self._progress(self._chance.randint(1, SNAPSHOT_ENTRIES))
+            await self._progress(self._chance.randint(1, self._programs.snapshot_entries))
         await self._progress()
 
     async def _minority(self, fault: str) -> list[str]:
@@ -69,7 +73,8 @@ class Nemesis:
         followers = self._chance.sample([node for node in self._programs.nodes if node != leader], 2)
         return (followers if self.counts[fault] % 2 else [leader, *followers])[: self._chance.randint(1, 2)]
 
-    async def _progress(self, commands: int = 3 * SNAPSHOT_ENTRIES) -> None:
+    async def _progress(self, commands: int | None = None) -> None:
+        commands = commands or 3 * self._programs.snapshot_entries
         wanted = self._answered() + commands
 
         async def reached() -> bool:
@@ -81,8 +86,9 @@ class Nemesis:
         await self._programs.leader(within_s=WITHIN_S, besides=victims)
         await self._progress()
         leader = await self._programs.leader(within_s=WITHIN_S, besides=victims)
+        far_behind = leader["commit_index"] - self._programs.snapshot_entries
         for status in await asyncio.gather(*map(self._programs.status, victims)):
-            if status is not None and status["commit_index"] > leader["commit_index"] - SNAPSHOT_ENTRIES:
+            if status is not None and status["commit_index"] > far_behind:
                 raise CheckFailed(f"the fault had no effect: {status['node_id']} has kept up with the leader")
 
     async def _kill(self, victims: list[str]) -> None:

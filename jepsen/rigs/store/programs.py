@@ -17,16 +17,15 @@ from ..nodes import LocalCluster
 from ..servers import child_command
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
-SNAPSHOT_ENTRIES = 30
 WITHIN_S = 60.0
 """The bound of every wait for the cluster."""
-_SETTINGS = f"""
+_SETTINGS = """
 [raft]
 heartbeat = "100ms"
 election_timeout = "500ms"
 
 [snapshots]
-entries = {SNAPSHOT_ENTRIES}
+entries = {snapshot_entries}
 retained = 5
 """
 _TRANSIENT = {"NO_LEADER", "NO_ENDPOINT", "BUSY", "LEADERSHIP_LOST", "OUTCOME_UNKNOWN", "TRANSPORT_FAILED"}
@@ -39,8 +38,9 @@ class Unanswered(Exception):
 class Programs(LocalCluster):
     """Runs ``module`` on every node. ``prelude`` is Python that runs first; tests plant faults with it."""
 
-    def __init__(self, folder: Path, module: str, *, prelude: str = "") -> None:
-        super().__init__(folder, nodes=NODES, definitions=_SETTINGS)
+    def __init__(self, folder: Path, module: str, *, prelude: str = "", snapshot_entries: int = 30) -> None:
+        super().__init__(folder, nodes=NODES, definitions=_SETTINGS.format(snapshot_entries=snapshot_entries))
+        self.snapshot_entries = snapshot_entries
         self.releases = dict.fromkeys(NODES, 1)
         """The release of the program at each node's next start."""
         self.launching = False

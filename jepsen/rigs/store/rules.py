@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
 from .programs import NODES
-
-Contents = Mapping[str, list[tuple[Any, ...]]]
-"""The rows of each table of a file."""
+from .runner import Contents
 
 EACH_AT_LEAST = 10
 """How many operations of each kind, and on each node, a run needs."""

@@ -4,30 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sqlite3
 import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass
 from pathlib import Path
 
-from ....base.errors import CheckFailed
-from ...cluster.network import LocalNetwork
 from . import store
 from .clients import Clients
 from .nemesis import Nemesis
 from .programs import Programs
-from .rules import Contents, check_coverage, check_state
-
-
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    history: str
-    """The verdict of ``fencepost jepsen check``."""
-    violations: list[str]
-    counts: Counter[str]
+from .rules import check_coverage, check_state
+from .runner import Outcome, read_tables, running
 
 
 def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelude: str = "") -> Outcome:
@@ -35,7 +23,7 @@ def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelu
     programs = Programs(folder, store.__name__, prelude=prelude)
     clients = Clients(programs, seed, "linearizable")
     counts = asyncio.run(_drive(programs, clients, seed, lambda nemesis: nemesis.plan(rounds), note))
-    files = {node: _contents(programs.state_folder(node) / store.FILE) for node in programs.nodes}
+    files = {node: read_tables(programs.state_folder(node) / store.FILE, store.TABLES) for node in programs.nodes}
     applied = [answer for _, answer in clients.answers if "rejected" not in answer]
     migrated_at = {line["index"] for line in programs.events("store_migrated")}
     history, violations = _check_history(folder, clients, "ok")
@@ -54,27 +42,14 @@ def run_control(folder: Path, seed: int, note: Callable[[str], None]) -> Outcome
 async def _drive(
     programs: Programs, clients: Clients, seed: int, plan: Callable[[Nemesis], list[str]], note: Callable[[str], None]
 ) -> Counter[str]:
-    try:
-        async with LocalNetwork(programs.folder, programs.peers) as network, programs, asyncio.TaskGroup() as group:
-            nemesis = Nemesis(programs, network, seed, lambda: len(clients.answers), note)
-            watching = group.create_task(programs.watch())
-            await programs.launch()
-            working = group.create_task(clients.run())
-            await nemesis.run(plan(nemesis))
-            await clients.see_version(min(programs.releases.values()))
-            clients.ending = True
-            await working
-            await clients.read_everywhere()
-            await programs.stop_cleanly()
-            watching.cancel()
-    except ExceptionGroup as errors:
-        first: Exception = errors
-        while isinstance(first, ExceptionGroup):
-            first = first.exceptions[0]
-        if isinstance(first, CheckFailed):
-            raise first from None
-        raise
-    return nemesis.counts + clients.counts + Counter({"whole snapshots": len(programs.events("snapshot_received"))})
+    async with running(programs, seed, lambda: len(clients.answers), note) as (nemesis, group):
+        working = group.create_task(clients.run())
+        await nemesis.run(plan(nemesis))
+        await clients.see_version(min(programs.releases.values()))
+        clients.ending = True
+        await working
+        await clients.read_everywhere()
+    return nemesis.counts + clients.counts
 
 
 def _check_history(folder: Path, clients: Clients, expected: str) -> tuple[str, list[str]]:
@@ -83,11 +58,5 @@ def _check_history(folder: Path, clients: Clients, expected: str) -> tuple[str, 
     command = [sys.executable, "-P", "-m", "fencepost", "jepsen", "check", "-v", str(path)]
     done = subprocess.run(command, capture_output=True, text=True)
     verdict = done.stdout.removeprefix(str(path)).strip()
-    return verdict, [] if verdict == expected else [f"the history is {verdict!r}, not {expected!r}\n{done.stderr}"]
-
-
-def _contents(path: Path) -> Contents:
-    with closing(sqlite3.connect(path)) as db:
-        if (found := db.execute("PRAGMA integrity_check").fetchone()[0]) != "ok":
-            raise CheckFailed(f"{path} is damaged: {found}")
-        return {table: db.execute(f"SELECT * FROM {table} ORDER BY 1").fetchall() for table in store.TABLES}
+    violations = [] if verdict == expected else [f"the history is {verdict!r}, not {expected!r}\n{done.stderr}"]
+    return f"history {verdict}", violations

@@ -29,6 +29,8 @@ async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitab
     """Run the node and answer requests until SIGTERM. Raises the error that stops the node."""
     steps = structlog.processors
     structlog.configure([steps.add_log_level, steps.TimeStamper("iso"), steps.format_exc_info, steps.JSONRenderer()])
+    # The default logger may write a line and its end separately, and a kill between them would join two lines.
+    structlog.configure(logger_factory=structlog.WriteLoggerFactory())
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError):

@@ -12,13 +12,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 def test_store_survives_each_fault_and_an_upgrade(tmp_path):
     outcome = run(tmp_path, seed=1, rounds=1, note=print)
-    assert (outcome.history, outcome.violations) == ("ok", [])
+    assert (outcome.summary, outcome.violations) == ("history ok", [])
     faults = {"kill": 1, "kill_all": 1, "freeze": 1, "partition": 1, "lose_state": 1, "upgrade": 5}
     assert faults.items() <= outcome.counts.items()
 
 
 def test_stale_reads_are_rejected(tmp_path):
-    assert run_control(tmp_path, seed=1, note=print).history == "illegal"
+    assert run_control(tmp_path, seed=1, note=print).summary == "history illegal"
 
 
 @pytest.mark.endure
