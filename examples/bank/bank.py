@@ -31,7 +31,7 @@ class Withdraw(Struct, tag=True):
 
 
 class Settled(Struct, tag=True):
-    ending: Ending[Withdraw, str]
+    ending: Ending[Withdraw | None, str]  # A payout that is too large ends without its request.
 
 
 outbox = Outbox()
