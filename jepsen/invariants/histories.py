@@ -12,6 +12,7 @@ from ...outbox.resource import AttemptStatus
 from ...raft.core.entry import Entry, EntryKind
 from ...runtime.embedding.envelope import decode_version
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
+from ..sim.application import is_delivery
 from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall
 from ..sim.users.jobs import Fate, Job, Kind
@@ -89,7 +90,9 @@ def unrequested(jobs: Iterable[Job], committed: Iterable[Entry]) -> list[Entry]:
 
 
 def _is_clients(entry: Entry) -> bool:
-    return (entry.kind == EntryKind.EMBEDDED and decode_version(entry.data) is None) or is_submission(entry)
+    if entry.kind == EntryKind.EMBEDDED:
+        return decode_version(entry.data) is None and not is_delivery(entry)
+    return is_submission(entry)
 
 
 def repeated(jobs: Iterable[Job], committed: Iterable[Entry]) -> dict[str, tuple[int, ...]]:

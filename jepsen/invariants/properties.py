@@ -37,6 +37,7 @@ from .outbox.answers import TrueAnswers
 from .outbox.apart import RunApart
 from .outbox.bounded_concurrency import BoundedConcurrency
 from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
+from .outbox.enqueued import EndingOnce, ExactCommands, TrueCancellation
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .outbox.follow_ups import OneFollowUp
 from .outbox.losses import LostRowsWait, TrueLosses
@@ -97,6 +98,9 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     ActivationBarrier,
     OutboxRules,
     OneFollowUp,
+    ExactCommands,
+    EndingOnce,
+    TrueCancellation,
     BoundedConcurrency,
     TrueAnswers,
     PauseHolds,

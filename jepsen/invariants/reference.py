@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 from ...outbox.state.machine import OutboxMachine
 from ...raft.node.apply.machines import Applier
 from ...runtime.machines import state_machines
+from ..sim.application import Application
+from ..sim.on_disk.model import DiskModel
 from ..sim.registers import Registers
 
 if TYPE_CHECKING:
@@ -35,6 +37,13 @@ class Replay:
         self.machine = OutboxMachine()
         self.registers = registers
         self.applier = Applier(state_machines(self.machine, self.registers))
+        if isinstance(registers, Application | DiskModel):
+            registers.embedded.to_outbox = self.machine.take
+
+    @property
+    def commands(self) -> list[tuple[int, str]]:
+        """The commands that the embedded machine has applied, each after its index."""
+        return self.registers.commands if isinstance(self.registers, Application | DiskModel) else []
 
 
 class Reference:

@@ -13,6 +13,7 @@ from ..invariants import final_scan
 from ..sim.streams import stream
 from ..sim.users.load import Load, LoadSettings
 from ..sim.violation import Violation
+from .changes import propose_changes
 from .disaster import Disaster
 from .early_expiry import EarlyExpiry
 from .faults import KINDS
@@ -129,6 +130,7 @@ class Run:
     def _inject(self, faults: Iterable[Fault], for_ns: int) -> None:
         for fault in faults:
             self.world.later(fault.at_ns, self._do, self.stage, fault.kind, fault.parameters)
+        propose_changes(self.stage, for_ns, int(self.plan.settings.get("enqueues", 0)))
         self.world.run_for(for_ns)
 
     def _recover(self, disaster: Disaster) -> Stage:

@@ -73,6 +73,8 @@ HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 MACHINE_KINDS = [name for name in KINDS if name.startswith("machine.")]
 ON_DISK_SHARE = 0.25
 """The share of machines on disk among the runs that start empty and have no holders. They get faults of their own."""
+ENQUEUES_SHARE = 0.4
+"""The share of machines that enqueue, among the runs that start empty, at the newest level and without holders."""
 SLOW_LOAD = "snapshot.slow-load"
 SLOW_LOAD_SHARE = 0.08
 DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
@@ -123,7 +125,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     shape, content = stream(seed, "shape"), stream(seed, "faults")
     size = shape.random()
     hard_state = shape.choice(sorted(INITIAL_STATES)) if shape.random() < INITIAL_STATE_SHARE else ""
-    hard_state = "" if focus.settings.get("on_disk") else focus.hard_state or hard_state
+    starts_empty = focus.settings.get("on_disk") or focus.settings.get("enqueues")
+    hard_state = "" if starts_empty else focus.hard_state or hard_state
     drawn = 5 if size < FIVE_SHARE else 1 if size > 1 - SINGLE_SHARE and not hard_state else 3
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
@@ -136,6 +139,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         settings |= {"max_pending": 0, "one_per_lane": 0, "lacking": "", **focus.settings}
     if settings["on_disk"]:
         settings["level"] = SUPPORTED_LEVEL  # At lower levels, a machine on disk takes no commands.
+    may_enqueue = focus is NO_FOCUS and settings["level"] == SUPPORTED_LEVEL and not (hard_state or holders)
+    settings.setdefault("enqueues", int(may_enqueue and stream(seed, "enqueues").random() < ENQUEUES_SHARE))
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     settings["on_end_in_lane"] = int(settings["on_end"] and settings["level"] >= 5 and seed // ON_END_EVERY % 2 == 0)

@@ -12,10 +12,11 @@ from ...outbox.handlers import Permanent, Retryable
 from ...outbox.resource import Attempt, Guarantee
 from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.codec import Retention
-from ...outbox.state.on_end import OnEnd, OnEndByEffect, OnEndInLane
+from ...outbox.state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import Options
 from ..sim.application import Application
+from ..sim.enqueuing import PAY
 from ..sim.on_disk.model import DiskModel
 from ..sim.resource import ResourceSpec
 from ..sim.settings import DiskSettings, NetworkSettings, ResourceSettings
@@ -65,8 +66,9 @@ def specs(
     rate: int = 0,
     max_pending: int = 0,
     one_per_lane: bool = False,
+    enqueues: bool = False,
 ) -> list[ResourceSpec]:
-    effects = dict.fromkeys(("credit", "settle", "refund"), failing(share))
+    effects = dict.fromkeys(("credit", "settle", "refund", *([PAY] if enqueues else [])), failing(share))
     known = {
         "ledger": ResourceSpec(
             "ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=LATENCIES
@@ -93,10 +95,12 @@ def specs(
 
 
 def on_end_of(settings: Parameters) -> OnEndByEffect:
-    """Send each resource's follow-ups to the next resource."""
+    """Send each resource's follow-ups to the next resource, and those of payments to the state machine."""
     names = str(settings["resources"]).split() if settings.get("on_end") else []
     kind = OnEndInLane if settings.get("on_end_in_lane") else OnEnd
-    return {(names[at - 1], "credit"): kind(name, "settle") for at, name in enumerate(names)}
+    paying = str(settings["resources"]).split() if settings.get("enqueues") else []
+    to_machine = {(name, PAY): kind(MACHINE, PAY) for name in paying}
+    return to_machine | {(names[at - 1], "credit"): kind(name, "settle") for at, name in enumerate(names)}
 
 
 def options_of(settings: Parameters) -> Options:
@@ -134,6 +138,7 @@ def world_of(plan: Plan) -> World:
             int(settings.get("rate", 0)),
             int(settings.get("max_pending", 0)),
             bool(settings.get("one_per_lane", 0)),
+            bool(settings.get("enqueues", 0)),
         ),
         source=bool(settings.get("source", 0)),
         keep_rows=bool(settings.get("keep_rows", 0)),

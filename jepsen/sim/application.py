@@ -9,8 +9,10 @@ from typing import Any
 
 from ...raft.core.entry import Entry
 from ...runtime.embedding.codec import MsgpackCodec
-from ...runtime.embedding.envelope import Envelope, Retention, encode_envelope
+from ...runtime.embedding.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
 from ...runtime.embedding.machine import EmbeddedMachine
+from ...runtime.embedding.protocols import ApplyContext
+from .enqueuing import enqueue_steps
 from .registers import Registers
 
 IDS_KEPT = 4
@@ -25,8 +27,9 @@ class Journal:
     def __init__(self) -> None:
         self.commands: list[tuple[int, str]] = []
 
-    def apply(self, index: int, term: int, command: str) -> str:
-        self.commands.append((index, command))
+    def apply(self, context: ApplyContext, command: str) -> str:
+        enqueue_steps(context, command)
+        self.commands.append((context.index, command))
         return command
 
     def snapshot(self) -> Iterable[bytes]:
@@ -57,8 +60,8 @@ class Application(Registers):
     def apply(self, entry: Entry) -> bytes:
         if entry.data.startswith(FOR_REGISTERS):
             return super().apply(entry)
-        self.embedded.apply(entry)
-        return b""
+        result = self.embedded.apply(entry)
+        return result if is_delivery(entry) else b""
 
     def state_digest(self) -> bytes:
         return super().state_digest() + self.embedded.state_digest()
@@ -73,6 +76,11 @@ class Application(Registers):
     def adopt(self, prepared: Any) -> None:
         super().adopt(prepared[0])
         self.embedded.adopt(prepared[1])
+
+
+def is_delivery(entry: Entry) -> bool:
+    """Whether a leader has proposed this entry, to give the machine an ending."""
+    return isinstance(decode_envelope(entry.data), Delivery)
 
 
 def journal_entry(operation_id: str, command: str) -> bytes:

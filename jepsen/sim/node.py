@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from ...outbox.dispatch.definition import Definition
+from ...outbox.state.on_end import MACHINE
 from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Event, Role
 from ...raft.core.invariants import summarize
@@ -19,8 +20,10 @@ from ...runtime.assembly import WiredNode
 from ...runtime.ports import Ports, Settings
 from ...runtime.sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
+from .application import Application
 from .clock import SimClock
 from .effects import QueryableClient, ResourceClient, SimRuntime
+from .enqueuing import SimMachineResource
 from .files.disk_workers import DiskWorker, LogWriter, SimRunner
 from .net.transport import SimTransport
 from .on_disk.driver import SimDriver
@@ -113,6 +116,9 @@ class SimNode(WiredNode):
             initial_level=world.level,
         )
         super().__init__(ports, settings)
+        if world.enqueues and isinstance(model, Application):  # The registers hide its real machine from the wiring.
+            model.embedded.to_outbox = self.machine.take
+            self._connect_machine(model.embedded)
         if world.database:
             relays = SimRuntime(process.loop, process.thread(unwinds=True))
             self.sources._runtime = relays  # type: ignore[assignment]  # In place of a real thread.
@@ -155,6 +161,8 @@ class SimNode(WiredNode):
                     each: world.on_end[name, each] for each in sorted(client.effects) if (name, each) in world.on_end
                 }
                 definitions[name] = Definition(client, spec.policy, spec.dispatch, spec.activation, on_end)
+        if world.enqueues:
+            definitions[MACHINE] = Definition(SimMachineResource(CLUSTER_ID))
         return definitions
 
     def reload(self, name: str, *, remove: bool = False) -> None:

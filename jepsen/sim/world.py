@@ -17,7 +17,7 @@ from ...base.errors import CommittedConflict, FencepostError, StateDiverged, Sta
 from ...base.token import FencingToken
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.state.codec import Command, Retention
-from ...outbox.state.on_end import OnEndByEffect
+from ...outbox.state.on_end import MACHINE, OnEndByEffect
 from ...raft.core.configuration import Change, Configuration
 from ...raft.core.events import Role, RoleChange, Transition
 from ...raft.core.level import SUPPORTED_LEVEL
@@ -79,6 +79,8 @@ class World:
         """The version of the machine on disk in each process that starts from now on."""
         self.retention = retention
         self.on_end = on_end or {}
+        self.enqueues = any(each.resource == MACHINE for each in self.on_end.values())
+        """Whether the state machine enqueues commands and gets their endings."""
         self.level = level
         """The feature level with which a new cluster starts."""
         self.incarnation = 1

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from ....outbox.requests import Answer, AnswerStatus
 from ....outbox.state.command_state import CommandState
+from ...sim.enqueuing import endings_in
 from ...sim.resource import OutsideResource, ResourceCall
 from ...sim.users.jobs import Invocation, Kind, Reply
 from ..ledger import Ledger
@@ -104,6 +105,8 @@ class TrueAnswers(Property):
 
     def _check_applied(self, told: str, statement: _Statement) -> None:
         if statement.operation_id not in self._effects:
+            if statement.operation_id in endings_in(self.ledger.reference.at_end().commands):
+                return
             raise self.broken(f"{told}, and it never took effect")
         _, results = self._effects[statement.operation_id]
         if statement.result and statement.result not in results:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus, Guarantee
-from ....outbox.state.codec import Redo, Redrive, decode, digest
+from ....outbox.state.codec import PLACE, Redo, Redrive, decode, digest
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.on_end import is_follow_up_id
 from ....outbox.state.record import TERMINAL, CommandRecord
 from ....raft.core.entry import EntryKind
 from ...sim.resource import AttemptRecord, OutsideResource, ResourceCall, payload_digest
-from ..ledger import Ledger
+from ..ledger import Ledger, is_outbox
 from ..property import Property
 from .calls import effects_of, text
 
@@ -87,12 +87,14 @@ class EffectCommitted(Property):
     def _check(self, call: ResourceCall, attempt: AttemptRecord) -> None:
         index = self._submitted_at(attempt.index)
         what = f"{attempt.operation_id!r} took effect in {text(call)} as the command at index {index}"
-        if index <= max(self.ledger.base, self.ledger.reference.start_index) or is_follow_up_id(attempt.operation_id):
+        entry = self.ledger.entry(index)
+        was_queued = is_follow_up_id(attempt.operation_id) or (entry is not None and is_outbox(entry, PLACE))
+        if index <= max(self.ledger.base, self.ledger.reference.start_index) or was_queued:
             self._check_older(what, call, attempt)
             return
         command = self.ledger.commands.get(index)
         if command is None:
-            raise self.broken(f"{what}, and committed there is {self.ledger.entry(index)}")
+            raise self.broken(f"{what}, and committed there is {entry}")
         if self.ledger.first_index[command.operation_id] != index:
             raise self.broken(f"{what}, which repeats the one at {self.ledger.first_index[command.operation_id]}")
         sent = (attempt.operation_id, call.resource, attempt.lane, attempt.digest, attempt.payload_digest)
@@ -111,8 +113,8 @@ class EffectCommitted(Property):
         return self.ledger.first_index.get(made.operation_id, 0) if isinstance(made, Redrive | Redo) else place
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
-        """Check the effect of a command whose submission the checker has not seen: a follow-up, or a command from
-        before this run. The attempt is compared with the command's record in the reference state machine.
+        """Check the effect of a command whose submission the checker has not seen: a follow-up, a state machine's
+        command, or one from before this run. The attempt is compared with the record in the reference state machine.
         """
         operation = self.ledger.reference.at_end().machine.commands.get(attempt.operation_id)
         if (

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from ....outbox.state.codec import ABANDON, ENQUEUE, Abandon, decode
+from ....outbox.state.codec import ABANDON, ENQUEUE, PLACE, Abandon, decode
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import OnEndInLane
@@ -77,13 +77,15 @@ class OneFollowUp(Property):
         machine = replay.machine
         tables = (*machine.pending.values(), *machine.dead.values())
         states = {operation: operation.state for table in tables for operation in table.values()}
-        waiting = list(machine.follow_ups.values())
+        waiting = _waiting(replay)
         replay.applier.apply([entry])
+        if is_outbox(entry, PLACE) and (placed := machine.by_index.get(entry.index)):
+            states[placed] = CommandState.COMMITTED  # It ends at once if its id belongs to another command.
         if is_outbox(entry, ABANDON) and isinstance(abandon := decode(entry.data), Abandon):
             waiting = [each for each in waiting if each.id not in abandon.ids]
         if waiting and entry.kind == EntryKind.OUTBOX and entry.data[1] == ENQUEUE:
             self._enqueued(entry, waiting.pop(0), machine.by_index.get(entry.index))
-        now = list(machine.follow_ups.values())
+        now = _waiting(replay)
         if now[: len(waiting)] != waiting:
             raise self.broken(f"entry {entry.index} drops or reorders follow-ups: {waiting} became {now}")
         created = now[len(waiting) :]
@@ -130,3 +132,8 @@ class OneFollowUp(Property):
     def finished(self) -> None:
         if self._replay is not None and self._replay.machine.follow_ups:
             raise self.broken(f"follow-ups never got an index: {list(self._replay.machine.follow_ups)}")
+
+
+def _waiting(replay: Replay) -> list[FollowUp]:
+    """The follow-ups in the queue. ``ExactCommands`` checks the rest of it."""
+    return [each for each in replay.machine.follow_ups.values() if isinstance(each, FollowUp)]

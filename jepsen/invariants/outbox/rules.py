@@ -130,7 +130,9 @@ class OutboxRules(Property):
         revived = isinstance(made, Redrive) and any(_may_be_sent_again(each, replay) for each, _ in touched.values())
         unwanted = any(was.unwanted for _, was in touched.values())
         refused = isinstance(made, Redrive) and (
-            _is_outdated(made.operation_id, replay) or (made.unless_cancelled and unwanted)
+            _is_outdated(made.operation_id, replay)
+            or (made.unless_cancelled and unwanted)
+            or any(_was_never_accepted(each) for each, _ in touched.values())
         )
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
         repaired = {index for index, (each, _) in touched.items() if _is_repaired_by(made, each, replay)}
@@ -353,6 +355,11 @@ def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
     discarded = operation.history[-1].note.startswith("discarded")
     unanswered = replay.applier.cluster.level < 4 and (operation.maybe_applied or operation.lost_attempts)
     return not (unanswered or recorded or discarded)
+
+
+def _was_never_accepted(operation: CommandRecord) -> bool:
+    """Whether a state machine's command has been a dead letter since the entry that created it."""
+    return any(row.index == operation.index and row.state is CommandState.DEAD for row in operation.history)
 
 
 def _is_outdated(operation_id: str, replay: Replay) -> bool:

@@ -14,7 +14,7 @@ from ....base.errors import StateMismatch
 from ....raft.core.entry import Entry
 from ....raft.core.events import Actions, Event, Persist, Role, SnapshotTaken
 from ....raft.core.invariants import Summary
-from ....runtime.embedding.envelope import decode_envelope, decode_result, decode_version
+from ....runtime.embedding.envelope import APPLIED, decode_envelope, decode_result, decode_version
 from ...sim.on_disk.rows import Row
 from ..observed import ObservedNode
 from ..property import Property
@@ -66,8 +66,9 @@ def _up_to(rows: list[Row], index: int) -> list[Row]:
 
 
 def _is_dispensable(node: ObservedNode, entry: Entry, result: bytes, wanted: bytes) -> bool:
-    """Without an id, only the process that appended an entry can be asked for the value that ``apply`` returned."""
+    """Without an id, only the process that appended an entry can be asked for its value and its commands' ids."""
     envelope = decode_envelope(entry.data)
     if (envelope and envelope.operation_id) or entry.index > node.node.recovered_index:
         return False
-    return decode_result(result) == replace(decode_result(wanted), result=b"")
+    full = decode_result(wanted)
+    return full.status == APPLIED and decode_result(result) == replace(full, result=b"", detail="")

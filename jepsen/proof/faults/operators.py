@@ -18,6 +18,7 @@ from ...sim.resource import OutsideResource
 from ...sim.users.clients import Client
 from ...sim.users.decisions import Decisions, recent_failures
 from ...sim.world import World
+from ..changes import with_queued_cancellations
 from ..disaster import Disaster, Recovery, keep_disk, save_backup
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, target_node
@@ -230,6 +231,9 @@ def restore(
         _pass_a_command(stage, leader, resource)
     saved = partial(_prepare, stage, "cluster.restore", down_s)
     stage.later(after_ms * MILLISECOND, save_backup, stage, leader.name, saved)
+    stage.later(
+        after_ms * MILLISECOND, with_queued_cancellations, stage, partial(save_backup, stage, leader.name, saved)
+    )
     return False
 
 
@@ -255,4 +259,5 @@ def force(
 
     build_backlog(stage, leader, resource, count, pick)
     stage.later(after_ms * MILLISECOND, keep)
+    stage.later(after_ms * MILLISECOND, with_queued_cancellations, stage, keep)
     return False

@@ -10,7 +10,7 @@ _mutant = mutants_of("outbox")
 
 MUTANTS = (
     _mutant("on_end is not recorded", FollowUps.record_definitions, "if wanted != current or", "if False and"),
-    _mutant("follow-ups get no index", FollowUps.enqueue, "if self._enqueuing or not waiting:", "if True:"),
+    _mutant("follow-ups get no index", FollowUps.enqueue, "if self._enqueuing or not machine.follow_ups:", "if True:"),
     _mutant(
         "an entry that ends many commands creates one follow-up",
         follow_ups.create_follow_ups,

@@ -48,6 +48,9 @@ _SLOW_LOAD = _features("snapshot.slow-load", 1, snapshot_entries=8, retained_ent
 _CRASHES = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=20)
 _BEHIND = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=8, retained_entries=0)
 _OLD_FILES = _features("machine.retries machine.old-file", 8, on_disk=1, snapshot_entries=8)
+_CHANGES = _features("machine.crash", 8, enqueues=3, on_disk=1, snapshot_entries=60)
+_FAILOVERS = _features("process.step-down", 12, enqueues=6, level=6, snapshot_entries=60, **_SLOW_LINKS)
+_RESTORED_CHANGES = _features("cluster.restore", 1, enqueues=1, level=6, resources="keyed naked", **_SLOW_LINKS)
 
 RARE = {
     "votes in a joint configuration are counted among the new voters only": Focus(
@@ -128,6 +131,18 @@ RARE = {
     "a member that has lost its file does not ask for it": _OLD_FILES,
     "subscribers get rejected commands": _CRASHES,
     "the version rises before every member has it": _features("machine.retries machine.upgrade", 8, on_disk=1),
+    # What a state machine enqueues
+    "a replay from bookmarks loses its commands": _CHANGES,
+    "a rolled-back change keeps its commands": _CHANGES,
+    "a change's commands are queued in reverse": _CHANGES,
+    "a command with a used id is dropped": _CHANGES,
+    "default ids repeat after a restore": _features("cluster.restore", 1, enqueues=6, level=6),
+    "a machine's cancellation is dropped": _CHANGES,
+    "a machine cancels before the restore has marked the command": _RESTORED_CHANGES,
+    "a command starts while its cancellation is in the queue": _CHANGES,
+    "an ending is not deduplicated": _FAILOVERS,
+    "delivered endings are not in a snapshot": _FAILOVERS,
+    "an ending is forgotten too early": _FAILOVERS,
     # Leases and scopes
     "a scope's token is the term": _holders("holder.drift"),
     "a scope's token ignores a restore": _holders("holder.restore"),

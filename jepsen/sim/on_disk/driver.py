@@ -20,7 +20,7 @@ from ....runtime.embedding.disk.driver import DiskDriver
 from ....runtime.embedding.disk.reads import Answer
 from ....runtime.embedding.disk.state import DiskState
 from ....runtime.embedding.envelope import decode_result
-from ..application import FOR_REGISTERS, TEXT
+from ..application import FOR_REGISTERS, TEXT, is_delivery
 from ..registers import Register
 from .model import DiskModel
 from .rows import enveloped
@@ -65,6 +65,8 @@ class SimDriver(DiskDriver):
     def apply(self, entry: Entry) -> bytes:
         result = super().apply(entry)
         self.unchecked.append((entry, result, self.model.apply(entry)))
+        if is_delivery(entry):
+            return result
         own = decode_result(result).result if entry.data.startswith(FOR_REGISTERS) else b""
         return own and TEXT.decode(own).encode()
 

@@ -46,7 +46,9 @@ class DiskModel(Registers):
         return [(index, text) for index, _, text in self.rows if not text.encode().startswith(FOR_REGISTERS)]
 
     def apply(self, entry: Entry) -> bytes:
-        return self.embedded.apply(enveloped(entry))
+        result = self.embedded.apply(enveloped(entry))
+        self.embedded.to_outbox(self.embedded.enqueued)
+        return result
 
     def state_digest(self) -> bytes:
         return self.embedded.state_digest()

@@ -12,6 +12,7 @@ from ....base.errors import ProposalRejected
 from ....raft.core.entry import Entry
 from ....runtime.embedding.protocols import ApplyContext
 from ..application import FOR_REGISTERS, journal_entry
+from ..enqueuing import enqueue_steps
 from ..registers import Registers
 
 Row = tuple[int, int, str]
@@ -36,6 +37,7 @@ class Rows:
     def apply(self, context: ApplyContext, command: str) -> str:
         if command == REJECTED:
             raise ProposalRejected(f"rejected after {len(self.rows)} rows")
+        enqueue_steps(context, command)
         return self._add((context.index, context.version, command.rstrip()))
 
     def migrate(self, context: ApplyContext) -> None:

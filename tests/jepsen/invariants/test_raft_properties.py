@@ -308,5 +308,5 @@ def test_restart_must_recover_durable_state(what: str, says: str) -> None:
 def test_property_names_are_unique() -> None:
     with scene() as it:
         names = [each.name for each in it.properties.all]
-        assert len(set(names)) == len(names) == 45
+        assert len(set(names)) == len(names) == 48
         assert all(type(each) is not Property for each in it.properties.all)
