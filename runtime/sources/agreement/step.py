@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import Losses
 from ....outbox.state.loss_table import LossStatus, Lost
+from ....outbox.state.on_end import MACHINE
 from ....outbox.state.receipt import RECEIPTS_LEVEL, is_of_row
 from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart, Disagreement, Loss, ReusableIds
 from . import comparison, stamps
@@ -80,7 +81,12 @@ def needs_new_incarnation(log: LogState, key: str, found: Disagreement) -> bool:
     """
     if is_overtaken(log, key, found):
         return key in map(resource_key, log.guarantees)
-    return is_behind(log, found) and (log.has_scopes or Guarantee.FENCED in log.guarantees.values())
+    return is_behind(log, found) and (log.has_scopes or any(_remembers_lanes(log, name) for name in log.guarantees))
+
+
+def _remembers_lanes(log: LogState, resource: str) -> bool:
+    """The state machine is fenced too, but it keeps no lane positions, and goes back together with the log."""
+    return resource != MACHINE and log.guarantees.get(resource) is Guarantee.FENCED
 
 
 # -- a database that has gone back ----------------------------------------------------------------
@@ -173,7 +179,7 @@ def _command_due(log: LogState, event: CommandDue) -> list[Action]:
             # The restored copy may have this command too, and a naked resource would execute it for both clusters.
             is_unsafe = guarantee is Guarantee.NAKED and command.index <= found.index
         else:
-            is_unsafe = guarantee is Guarantee.FENCED and bool(command.lane) and is_behind(log, found)
+            is_unsafe = _remembers_lanes(log, command.resource) and bool(command.lane) and is_behind(log, found)
         if is_unsafe:
             return [Refuse(Why.DISAGREEMENT, key, found)]
     return []

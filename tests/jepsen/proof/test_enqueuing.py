@@ -42,3 +42,12 @@ def test_mark_of_a_restore_keeps_a_queued_cancellation_true() -> None:
     assert trial.about == "true cancellation"
     with planted(*MUTANTS[name].also[0]):
         assert run_plan(plan_of(3 + trial.seeds, SHORT, focus=RARE[name]))[0].failure is None
+
+
+def test_endings_for_the_machine_do_not_keep_an_empty_log_from_being_accepted() -> None:
+    settings = {"enqueues": 1, "level": 6, "resources": "keyed", "think_ms": 3000}
+    plan = plan_of(3, SHORT, focus=Focus("cluster.wrong-disks", settings, faults=1))
+    faults = tuple(each._replace(parameters={**each.parameters, "disks": "empty"}) for each in plan.faults)
+    result = run_plan(plan._replace(faults=faults))[0]
+    assert result.failure is None
+    assert result.faults["cluster.wrong-disks"]
