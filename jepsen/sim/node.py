@@ -17,6 +17,7 @@ from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
 from ...runtime.assembly import WiredNode
+from ...runtime.embedding.endings import FOR_EVER
 from ...runtime.ports import Ports, Settings
 from ...runtime.sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
@@ -162,7 +163,7 @@ class SimNode(WiredNode):
                 }
                 definitions[name] = Definition(client, spec.policy, spec.dispatch, spec.activation, on_end)
         if world.enqueues:
-            definitions[MACHINE] = Definition(SimMachineResource(CLUSTER_ID))
+            definitions[MACHINE] = Definition(SimMachineResource(CLUSTER_ID), FOR_EVER)
         return definitions
 
     def reload(self, name: str, *, remove: bool = False) -> None:

@@ -68,7 +68,8 @@ class ClientAnswers(LoopObserver):
         self._proposals = _ClientSink(self)
         self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
         self._done_waiters: dict[int, list[_DoneWaiter]] = {}
-        loop.outcomes_awaited = lambda: bool(self._done_waiters)
+        self._awaited_until = 0
+        loop.outcomes_awaited = lambda: bool(self._done_waiters) or loop.now() < self._awaited_until
         self._done_expire_at = 0
         self.replayed = 0
         """Repeated submissions of a known command."""

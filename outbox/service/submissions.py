@@ -38,6 +38,8 @@ LANE_READS_MAX = 256
 
 The archive's check in memory takes a new id for a known one now and then. Put off, that command would lose its place.
 """
+AWAITED_NS = 100_000_000
+"""Outcomes are not held back for this long after a forwarded proposal, because its node may wait for its commands."""
 
 _UNTIL_DONE = int(Wait.DONE)
 _DEAD, _LEADER = CommandState.DEAD, Role.LEADER
@@ -265,6 +267,8 @@ class ClientService(ClientAnswers):
         else:
             if self._loop.raft.role is _LEADER and any(demands := self.demands_of(data)):
                 keys, data = self._without(self.admission.admit_proposals(keys, demands), keys, data)
+                if not checked:
+                    self._awaited_until = self._loop.now() + AWAITED_NS
             if keys:
                 self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
         self._turn_or_flush()
