@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
-import sys
 
 import pytest
 
@@ -13,7 +12,7 @@ from fencepost import MachineTooOld, SqliteMachine
 from fencepost.runtime.http.metrics import scrape
 
 from ...waiting import eventually_async
-from .upgrades import V2, Fleet
+from .upgrades import V2, Fleet, cli
 
 pytestmark = pytest.mark.slow
 
@@ -33,16 +32,6 @@ FIRST, SECOND = release(), release("ALTER TABLE names ADD COLUMN version DEFAULT
 
 async def rows(fleet: Fleet, name: str) -> list[tuple]:
     return await fleet.nodes[name].read(lambda db: [tuple(row) for row in db.execute("SELECT * FROM names")])
-
-
-async def cli(fleet: Fleet, *words: object, exits: int = 0) -> str:
-    command = (sys.executable, "-m", "fencepost", "--endpoints", ",".join(fleet.endpoints), *map(str, words))
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    output = (await process.communicate())[0].decode()
-    assert process.returncode == exits, output
-    return output
 
 
 def metrics(fleet: Fleet, name: str) -> str:

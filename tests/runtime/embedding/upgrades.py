@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -65,3 +66,13 @@ class Fleet(Cluster):
             errors = await asyncio.gather(*(node.stopped() for node in self.nodes.values()), return_exceptions=True)
         await self.stop(*self.names)
         return errors
+
+
+async def cli(fleet: Cluster, *words: object, exits: int = 0) -> str:
+    command = (sys.executable, "-m", "fencepost", "--endpoints", ",".join(fleet.endpoints), *map(str, words))
+    process = await asyncio.create_subprocess_exec(
+        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+    )
+    output = (await process.communicate())[0].decode()
+    assert process.returncode == exits, output
+    return output

@@ -17,7 +17,7 @@ from fencepost.outbox.dispatch.follow_ups import FollowUps
 
 from ....waiting import eventually_async
 from ..disk.support import simulated
-from ..test_upgrades import cli
+from ..upgrades import cli
 from .support import Cancel, Pay, Payout, Shop, both
 
 
