@@ -56,9 +56,11 @@ class Awaited(LoopObserver):
         self._unfinished: dict[str, dict[_Waiter, EnqueuedCommand]] = {}
         self._placed = outbox.placed
         self.decode: Callable[[CommandRecord], Any] = lambda command: json_or_text(command.result)
-        owner, by_clients = OwnerLoop(), loop.outcomes_awaited
+        owner = OwnerLoop()
         self._on_owner_loop = lambda handle, timeout_s: owner.run(self._result(handle, timeout_s))
-        loop.outcomes_awaited = lambda: bool(self._unfinished) or by_clients()
+
+    def has_waiters(self) -> bool:
+        return bool(self._unfinished)
 
     def handles(self, applied: ApplyResult) -> tuple[EnqueuedCommand, ...]:
         time_ns, names = decode_names(applied)

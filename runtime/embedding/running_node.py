@@ -70,6 +70,7 @@ class RunningNode:
         awaited = Awaited(server.loop, server.machine, self._catch_up, timeout_s)
         if machine is not None:
             server.loop.observe(awaited)
+            server.service.program_waits = awaited.has_waiters
             server.changes.listeners.append(awaited.commands_changed)
         self.submissions = Submissions(self.server, self.connection, event_loop, awaited, timeout_s=timeout_s)
         self.reads = Reads(self, timeout_s)

@@ -13,8 +13,6 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import Any
 
-import structlog
-
 from fencepost import ApplyContext, CommandFailed, Node
 
 from ..store.serving import arguments, serve
@@ -42,7 +40,8 @@ def _log_repeated_endings(bank: Any) -> None:
         if isinstance(command, bank.Settled):
             payout = command.ending.command_id
             if db.execute("SELECT 1 FROM payouts WHERE id = ? AND state != 'pending'", (payout,)).fetchone():
-                structlog.get_logger().warning(REPEATED, payout=payout, index=context.index)
+                line = {"event": REPEATED, "level": "warning", "payout": payout, "index": context.index}
+                os.write(1, json.dumps(line).encode() + b"\n")
         apply(db, context, command)
 
     bank.apply = watched
