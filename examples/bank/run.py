@@ -21,7 +21,7 @@ async def main() -> None:
                 print(f"{cents} cents to {to}:", await applied.commands[0].result())
             except CommandFailed:
                 print(f"{cents} cents to {to}: declined")
-        while not await node.read(is_settled):  # noqa: ASYNC110 - the refund comes a moment after the failure
+        while not await node.read(is_settled):  # noqa: ASYNC110 - no handle waits for the refund, so poll
             await asyncio.sleep(0.01)
         print("ada has", await node.read(lambda db: balance(db, "ada")), "cents")
 

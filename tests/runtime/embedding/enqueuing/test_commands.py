@@ -272,3 +272,18 @@ async def test_a_wait_ends_with_its_node():
         await cluster.stop("n1")
         with pytest.raises(OutcomeUnknown):
             await waiting
+
+
+@simulated
+async def test_a_node_that_has_missed_a_redrive_does_not_report_the_old_failure():
+    async with (shop := Shop()).running() as cluster:
+        follower = await cluster.follower()
+        [command] = (await cluster.nodes[follower].propose(Pay("nobody", id="a"))).commands
+        await shop.endings()
+        cluster.partition(follower)
+        shop.declines = False
+        await shop.client.redrive("a")
+        with pytest.raises(OutcomeUnknown):
+            await command.result(timeout_s=2)
+        cluster.heal()
+        assert await command.result() == "paid nobody"

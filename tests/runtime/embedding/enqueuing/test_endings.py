@@ -18,6 +18,7 @@ from fencepost import (
     ProposalRejected,
     ProposalRetention,
 )
+from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.envelope import Delivery, encode_envelope
@@ -164,3 +165,16 @@ async def test_on_end_needs_a_machine_and_a_function_of_one_argument():
         Shop(on_end=lambda context, ending: None)
     with pytest.raises(ConfigurationError, match="no state machine"):
         await Shop().running(1, machine=None).__aenter__()
+
+
+@simulated
+async def test_a_late_attempt_is_not_applied_after_the_machine_has_forgotten_its_ending():
+    async with (shop := Shop()).running(1) as cluster:
+        for name in "ab":
+            await shop.propose(Pay("ann", id=name))
+            endings = await shop.endings()
+        node, first = cluster.nodes["n1"], (await shop.client.get("a")).follow_ups[0].id
+        assert first not in node._machine.ids.endings
+        effects, late = node._started.server.effects, attempt_of(shop.state("n1").commands[first], 2)
+        await effects.resources["state-machine"].execute(effects.token, effects.holder, [late])
+        assert await shop.endings() == endings
