@@ -61,6 +61,8 @@ WRITES_UNDER_WAY_MAX = 2
 """Proposals wait while this many writes are pending (group commit)."""
 DEFERRAL_NS = 10_000_000
 """How long a non-urgent proposal may wait so that it can share a disk write with another proposal."""
+UNOBSERVED_NS = 10_000_000
+"""For how long the observers may miss the turns that only move entries towards their commit."""
 
 
 class RaftLoop:
@@ -96,6 +98,8 @@ class RaftLoop:
         self._buffer = ProposalBuffer()
         self._admin_requests: deque[tuple[Callable[[], None], ChangeSink | TransferSink]] = deque()
         self._scheduled = False
+        self._observe_at = 0
+        """A turn at this time or later calls the observers, whatever else it does."""
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
         self._current_at: int | None = None
@@ -232,9 +236,7 @@ class RaftLoop:
                     self.wake()
         elif not self.stopped:
             self._inbox.append(Receive(self._clock.monotonic_ns(), source, message))
-            if not self._scheduled:
-                self._scheduled = True
-                self.event_loop.call_soon(self._run)
+            self._schedule()
 
     def unreachable(self, peer: str) -> None:
         self.feed(Unreachable(self._clock.monotonic_ns(), peer))
@@ -252,7 +254,7 @@ class RaftLoop:
             sink.refused(keys, "BUSY", "")
         else:
             self._buffer.add(Proposal(kind, data, sink, keys))
-            self.wake()
+            self._schedule()
 
     def propose_internal(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose the leader's own entries. They finish existing work, so they are never refused as BUSY."""
@@ -325,10 +327,14 @@ class RaftLoop:
         self.event_loop.call_soon(self.guarded(callback))
 
     def wake(self) -> None:
-        """Schedule a turn."""
+        """Schedule a turn that calls the observers."""
+        self._observe_at = 0
+        self._schedule()
+
+    def _schedule(self) -> None:
         if not self._scheduled and not self.stopped:
             self._scheduled = True
-            self.event_loop.call_soon(self._run)
+            self.event_loop.call_soon(self._run_if_scheduled)
 
     def _call_threadsafe(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
@@ -351,6 +357,10 @@ class RaftLoop:
             self.fail(error)
 
     # -- the turn ---------------------------------------------------------------------------------
+
+    def _run_if_scheduled(self) -> None:
+        if self._scheduled:  # A finished write or the timer may have run the turn already.
+            self._run()
 
     def _run(self) -> None:
         self._scheduled = False
@@ -405,8 +415,10 @@ class RaftLoop:
             self._current_at = None if age_ns is None else now - age_ns
         if now >= self.cluster_time.poll_at:
             self.cluster_time.poll(now)
-        for observer in self.executor.observers:
-            observer.before_turn_ends(now)
+        if not self._only_replicates(now):
+            self._observe_at, self.executor.has_news = now + UNOBSERVED_NS, False
+            for observer in self.executor.observers:
+                observer.before_turn_ends(now)
         self._will_propose = False
         if (buffer.clients or buffer.internal) and not self._proposals_wait(now) and not self.stopped:
             self._propose()
@@ -419,6 +431,17 @@ class RaftLoop:
             # Work can be overdue as soon as it arises, such as a commit notice for a follower that has long been idle.
             # The timer measures loop lag, so it must not count the time before this turn.
             self._timer.arm(max(deadline, began))
+
+    def _only_replicates(self, now: int) -> bool:
+        """Whether this turn has told the observers nothing, and entries are under way that will cause another turn.
+
+        That is true of most turns of a busy node, and the observers would take longer than all the rest of such a turn.
+        """
+        if now >= self._observe_at or self.executor.has_news:
+            return False
+        return self.applier.last_applied < self.raft.log.last_index or bool(
+            self._buffer.clients or self._buffer.internal
+        )
 
     def _proposals_wait(self, now: int) -> bool:
         """Whether proposals stay in the buffer.

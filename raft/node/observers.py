@@ -35,6 +35,7 @@ class LoopObserver(Protocol):
         return
 
     def before_turn_ends(self, now: int) -> None:
+        """Follows any of the calls above, and ``RaftLoop.wake``. A busy node may leave it out of other turns."""
         return
 
     def stopped(self) -> None:

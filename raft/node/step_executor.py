@@ -1,8 +1,8 @@
 """Executes the output of one step of the core.
 
-The order matters. First start the disk write, and send the messages that need not wait for it. Then read entries for
-slow followers, and store and read snapshot chunks. Next restore a snapshot, apply entries, and take a snapshot of the
-resulting state. Only then report roles, transfers, configurations and reads.
+The order matters. First send the messages that need not wait for the disk write, and start that write. Then read
+entries for slow followers, and store and read snapshot chunks. Next restore a snapshot, apply entries, and take a
+snapshot of the resulting state. Only then report roles, transfers, configurations and reads.
 """
 
 from __future__ import annotations
@@ -70,19 +70,22 @@ class StepExecutor:
         self.reads = Reads()
         self.transfers = Transfers()
         self.observers: list[LoopObserver] = []
+        self.has_news = False
+        """Whether anything was applied or reported to the observers since they last saw a turn end."""
         self.cluster_time = ClusterTime(host.raft, clock, self._send)
         self.last_leader: tuple[str, int] | None = None
         """The previous leader, and when it was last heard from (monotonic nanoseconds)."""
 
     def execute(self, actions: Actions) -> None:
-        for write in actions.persist:
-            self._log_store.append(write)
         transport = self._host.transport
         for send in actions.sends:
             if send.after > self.durable_sequence:
                 self._held.append(send)
             elif transport is not None:
                 transport.send(send.to, send.message)
+        # The writer's thread is woken after the sends, because it would take the processor only to wait for the GIL.
+        for write in actions.persist:
+            self._log_store.append(write)
         for wanted in actions.read_entries:
             self._reader().for_follower(wanted)
         if actions.store_chunks or actions.chunks:
@@ -150,6 +153,7 @@ class StepExecutor:
         if snapshot.last_index < self._applier.last_applied + (0 if self._applier.stalled else 1):
             raise AssertionError(f"restore to {snapshot.last_index}, and {self._applier.last_applied} is applied")
         _LOG.info("state restored", last_index=snapshot.last_index, before=self._applier.last_applied)
+        self.has_news = True
         self._keeper().adopt(snapshot)
         self.backlog.restored()
         self.waiters.superseded(snapshot.last_index)
@@ -158,6 +162,7 @@ class StepExecutor:
         self.reads.applied(snapshot.last_index)
 
     def _apply(self, entries: list[Entry], budget: Budget) -> None:
+        self.has_news = True
         results: list[Any] = []
         # Start with a few entries and double the number after each check of the time budget. Slow entries then cannot
         # overrun the budget by much.
@@ -174,6 +179,7 @@ class StepExecutor:
         self.reads.applied(entries[-1].index)
 
     def notify(self, actions: Actions) -> None:
+        self.has_news = True
         for change in actions.role_changes:
             self._role_changed(change)
         transfer = actions.transfer
