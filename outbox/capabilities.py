@@ -39,6 +39,8 @@ class Capabilities:
     """Why the resource has no fence modes, and what to do instead."""
     revoke: Callable[[FencingToken], Coroutine[Any, Any, None]] | None = None
     """Cancels the work of a deposed leader."""
+    _has_own_thread = False
+    """Whether its methods only wait for a thread of its own. Any loop may then call them, and none is held up."""
     _has_ledger = False
     """Whether :meth:`_look_up_successes` can tell which effects the target has lost. A claim may change it."""
 

@@ -11,7 +11,8 @@ entry. When that entry is applied, commands that need another attempt return to 
 - While this node leads, every batch that was taken from the queue is released exactly once. Otherwise its lanes would
   stay busy forever, or a command would run twice.
 
-Everything here runs on the node's loop, except the call itself, which runs on the effects loop.
+Everything here runs on the node's loop, except the call itself, which runs on the effects loop or on the
+resource's own thread.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from typing import Any
 from ...base.errors import FenceError, ResourceUnavailable, StaleLeader
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
-from ..capabilities import capabilities
+from ..capabilities import Capabilities, capabilities
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
@@ -290,7 +291,7 @@ class Dispatcher:
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
             return
-        authority, resource = self._authority, self._resource
+        authority, resource, traced = self._authority, self._resource, has_opentelemetry()
 
         async def execute() -> list[AttemptOutcome]:
             # Another handler may have delayed this call, so check again that this node leads. Only the revocation flag
@@ -298,7 +299,7 @@ class Dispatcher:
             if authority.revoked:
                 return [_SKIPPED] * len(batch.attempts)
             try:
-                if has_opentelemetry():
+                if traced:
                     return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)
                 answer = await resource.execute(authority.token, authority.holder, batch.attempts)
                 return checked(resource.name, answer, len(batch.attempts))
@@ -321,7 +322,9 @@ class Dispatcher:
         self._executing += 1
         self._managed.executing += 1
         begun_ns = self._managed.measures.begun(batch.attempts)
-        self._context.runtime.run(execute, completed)
+        # A span's exporter may block, and so may a wrapper that passes on the members of another resource.
+        only_waits = isinstance(resource, Capabilities) and resource._has_own_thread and not traced
+        self._context.runtime.run(execute, completed, only_waits=only_waits)
 
     def _has_missed_deadline(self, batch: Batch) -> bool:
         """Whether a deadline has passed while the batch waited for its dispatch entry."""

@@ -58,6 +58,7 @@ class SqliteResource(LedgerAdapter):
     """
 
     kind = "sqlite"
+    _has_own_thread = True
 
     def __init__(
         self,

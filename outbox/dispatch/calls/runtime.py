@@ -33,6 +33,7 @@ class GuardedRuntime:
 
     def __init__(self, runtime: EffectsRuntime, guarded: Callable[[Completion], Completion]) -> None:
         self._runtime = runtime
+        self._on_node_loop = runtime.on_node_loop() if isinstance(runtime, LoopRuntime) else runtime
         self._guarded = guarded
         self._asked_at: float | None = None
 
@@ -47,10 +48,13 @@ class GuardedRuntime:
                 loop.call_soon_threadsafe(setattr, self, "_asked_at", None)
         return 0
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        self._runtime.run(work, self._guarded(done))
+    def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion, *, only_waits: bool = False) -> None:
+        """Work that ``only_waits`` for another thread stays on the node's loop, which saves two changes of thread."""
+        (self._on_node_loop if only_waits else self._runtime).run(work, self._guarded(done))
 
     async def close(self) -> None:
+        if self._on_node_loop is not self._runtime:
+            await self._on_node_loop.close()  # This comes first, because the other runtime closes the resources.
         await self._runtime.close()
 
 
@@ -80,6 +84,10 @@ class LoopRuntime:
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
         self._ended = asyncio.Event()
+
+    def on_node_loop(self) -> LoopRuntime:
+        """This runtime if it uses the node's loop, or else a new one that does."""
+        return self if self.loop is self._node_loop else LoopRuntime(self._node_loop, self._node_loop)
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         if self._closed or self.loop.is_closed():
