@@ -9,6 +9,7 @@ from ..api.method import Request, to_wire
 from ..base.errors import FencepostError
 from ..outbox.requests import Answer, ProposeRequest, RequestHandler, SubmitRequest
 from ..outbox.service.submissions import ClientService
+from ..raft.core.entry import new_tuple
 
 R = TypeVar("R")
 
@@ -32,14 +33,14 @@ class LocalConnection:
     def propose(self, data: bytes) -> asyncio.Future[Answer]:
         request_id, future = self._begin()
         if self._ended is None:
-            self._proposals.append(ProposeRequest(request_id, data))
+            self._proposals.append(new_tuple(ProposeRequest, (request_id, data)))
             self._flush_soon()
         return future
 
     def submit(self, data: bytes, wait: int) -> asyncio.Future[Answer]:
         request_id, future = self._begin()
         if self._ended is None:
-            self._submissions.append(SubmitRequest(request_id, wait, data))
+            self._submissions.append(new_tuple(SubmitRequest, (request_id, wait, data)))
             self._flush_soon()
         return future
 

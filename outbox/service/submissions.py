@@ -78,6 +78,8 @@ class ClientService(ClientAnswers):
         """
         self.admits_proposal: Callable[[bytes], bool] = lambda data: True
         """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
+        self.admits_all_proposals: Callable[[], bool] = lambda: False
+        """Whether ``admits_proposal`` would now return True for any proposal. It is asked once for a frame."""
         self.demands_of: Callable[[list[bytes]], Sequence[Demand]] = lambda proposals: ()
         """What each of these proposals is expected to enqueue; empty if the machine has never enqueued anything."""
         self.halt: Callable[[], Cause | None] = lambda: None
@@ -169,7 +171,8 @@ class ClientService(ClientAnswers):
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
             self._admit(keys, data, commands)
-        self._turn_or_flush()
+        if self._answers or len(keys) < len(requests):  # A repeat may now wait for an outcome that is held back.
+            self._turn_or_flush()
 
     def _admit(self, keys: list[Key], data: list[bytes], commands: list[Command | None]) -> None:
         if self._loop.raft.role is _LEADER:  # Only the leader checks backlog limits. Other nodes refuse all proposals.
@@ -241,6 +244,7 @@ class ClientService(ClientAnswers):
         keys: list[Key] = []
         data: list[bytes] = []
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
+        admits_all = self.admits_all_proposals()
         for request_id, body in requests:
             if len(body) > PAYLOAD_BYTES_MAX:
                 error = CommandInvalid(f"entry of {len(body)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
@@ -251,7 +255,7 @@ class ClientService(ClientAnswers):
                 try:
                     if check is not None:
                         body = check(body)
-                    admitted = self.admits_proposal(body)
+                    admitted = admits_all or self.admits_proposal(body)
                 except Exception as failure:
                     self._refuse(connection, request_id, request_failure("propose", failure))
                     continue
@@ -271,7 +275,8 @@ class ClientService(ClientAnswers):
                     self._awaited_until = self._loop.now() + AWAITED_NS
             if keys:
                 self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
-        self._turn_or_flush()
+        if self._answers:
+            self._turn_or_flush()
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
         self._call(connection, request_id, method, parameters)

@@ -16,7 +16,7 @@ from ...outbox.service.admission import Demand
 from ...outbox.state.codec import Command, Enqueued, check_command
 from ...raft.core.entry import Entry
 from ...raft.node.apply.machines import CannotApply
-from .codec import Codec, dropped_fields
+from .codec import Codec, dropped_fields, fields_of
 from .dedupe import DELIVERED, Ids, Remembered
 from .envelope import (
     APPLIED,
@@ -47,6 +47,7 @@ RESULT_BYTES_MAX = 1 << 20
 """The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
 WARN_EVERY_NS = 60 * SECOND
 """The least cluster time between two warnings about dropped fields."""
+_NEVER = 1 << 64
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
 _SKIPPED = "listed in skip_entries"
@@ -82,7 +83,8 @@ class ProposalApplier(Generic[C, R]):
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
         self._skipped = frozenset(skipped)
-        self._warn_at_ns = 0
+        self._warn_at_ns = 0 if fields_of(commands) else _NEVER
+        """The cluster time from which commands are checked for dropped fields."""
         self._tracked_from = 0
         """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
         self._unapplied: list[int] = []
@@ -128,12 +130,12 @@ class ProposalApplier(Generic[C, R]):
         self.enqueued = ()
         if not self._tracked_from:
             self._tracked_from = entry.index
-        if (version := decode_version(entry.data)) is not None:
-            self._raise_version(entry, version)
-            return b""
         envelope = decode_envelope(entry.data)
         if type(envelope) is Delivery:
             return self._deliver(entry, envelope)
+        if envelope is not None and envelope.operation_id and (version := decode_version(entry.data)) is not None:
+            self._raise_version(entry, version)
+            return b""
         if envelope is None or self._skips(entry):
             detail = "not proposed by an embedded node" if envelope is None else _SKIPPED
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)
