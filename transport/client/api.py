@@ -197,6 +197,11 @@ class Client(AdminClient):
         )
 
 
+def use_strict_lanes(client: Client) -> None:
+    """Make the client's lanes on this event loop strict (lanes.py). It is for a client that serves one bulk run."""
+    client._engines.current().use_strict_lanes()
+
+
 def _checked_proposal(data: object) -> bytes:
     """Raise :class:`CommandInvalid` if ``data`` is not a valid proposal.
 

@@ -28,7 +28,7 @@ from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..wire.codec import Welcome, encode_propose, encode_submit
 from ..wire.handshake import check_welcome_to_client
-from .lanes import Lanes
+from .lanes import ORDERED_MAX, Lanes
 from .link import ClientLink, ClientOptions
 from .requests import (
     Lane,
@@ -97,6 +97,9 @@ class Engine:
         self.reroutes = other.reroutes
         self.incarnation = other.incarnation
 
+    def use_strict_lanes(self) -> None:
+        self._lanes.strict = True
+
     def start(
         self, wait: int, data: bytes, operation_id: str, timeout_s: float, lane: Lane | None = None
     ) -> asyncio.Future[Answer]:
@@ -109,12 +112,15 @@ class Engine:
         self._last_id = request_id = self._last_id + 1
         if timeout_s > TIMEOUT_S_MAX:
             timeout_s = TIMEOUT_S_MAX
-        deadline_ns = self._now() + int(timeout_s * _S)
+        now = self._now()
+        deadline_ns = now + int(timeout_s * _S)
         future: asyncio.Future[Answer] = loop.create_future()
-        request = Request(request_id, wait, data, operation_id, not operation_id, deadline_ns, timeout_s, future)
+        request = Request(request_id, wait, data, operation_id, not operation_id, now, deadline_ns, timeout_s, future)
         self._table[request_id] = request
         if lane is None or self._lanes.join(request, lane):
             self._waiting.append(request)
+        elif self._lanes.strict:
+            request.deadline_ns = NEVER
         if not self._flush_scheduled:
             self._flush_scheduled = True
             loop.call_soon(self._flush)
@@ -145,9 +151,13 @@ class Engine:
         waiting, self._waiting = self._waiting, []
         submits: list[tuple[int, int, bytes]] = []
         proposals: list[tuple[int, bytes]] = []
-        size = 0
+        size, room = 0, ORDERED_MAX
         for at, first in enumerate(waiting):
-            for request in (first,) if first.lane is None else self._lanes.run(first):
+            for request in (first,) if first.lane is None else self._lanes.run(first, room, link.supported_level):
+                if request.lane is not None:
+                    room -= 1
+                    if error := self._lanes.obstacle(request):
+                        self._fail(request, error)
                 if link.supported_level < METADATA_LEVEL and (error := drop_trace(request, link.endpoint.address)):
                     self._fail(request, error)
                 if request.future.done():
@@ -167,7 +177,7 @@ class Engine:
                     wait = DONE_WITH_NOTICE if link.supported_level >= NOTICE_LEVEL else _UNTIL_COMMITTED
                     submits.append((request.request_id, wait, request.data))
                 size += len(request.data)
-            if size >= BATCH_BYTES_MAX:
+            if size >= BATCH_BYTES_MAX or not room:
                 # Split large batches, checking for backpressure between frames.
                 self._waiting = waiting[at + 1 :] + self._waiting
                 self.may_send()
@@ -255,7 +265,7 @@ class Engine:
         if first is not None:
             now = self._now()
             self.search.executed_by(link.endpoint, now)
-            self.reroutes.answered(link.endpoint.address, first.deadline_ns - int(first.timeout_s * _S), now)
+            self.reroutes.answered(link.endpoint.address, first.started_ns, now)
 
     def _ask_for_outcome(self, link: ClientLink, request: Request, answer: Answer) -> None:
         """An older node has reported the commit in place of a notice. Send the request again, to wait for its end."""
@@ -269,6 +279,8 @@ class Engine:
         if answer.index and request.link is link:  # The command is in the log, so nothing can overtake it any more.
             self._leave_lane(request)
         if answer.status == COMMIT_NOTICE:
+            if request.replayed is None:
+                request.replayed = answer.replayed
             return
         if answer.status == _REFUSED:
             self._fail(request, refusal_of(request, answer, link.endpoint.address))
@@ -369,15 +381,16 @@ class Engine:
         """End a request at its deadline, and the later ones of its lane whose time is almost up too.
 
         Those were submitted together with it, so they must not slip through in their last moment and leave a gap in
-        the lane. A request with more time left may belong to another caller, and goes on.
+        the lane. A request with more time left may belong to another caller, and goes on unless lanes are strict.
         """
         error = expiry_of(request, self._lanes.first(request), self.endpoints)
-        behind = [each for each in self._lanes.behind(request) if is_almost_over(each, now)]
+        behind = [each for each in self._lanes.behind(request) if self._lanes.strict or is_almost_over(each, now)]
         self._fail(request, error)
         for each in behind:
             self._fail(each, held_back(each, request, error))
 
     def _fail(self, request: Request, error: FencepostError) -> None:
+        self._lanes.failed(request, error)
         self._forget(request)
         if not request.future.done():
             request.future.set_exception(error)
@@ -389,7 +402,14 @@ class Engine:
             self._leave_lane(request)
 
     def _leave_lane(self, request: Request) -> None:
-        if request.lane is not None and (following := self._lanes.leave(request)):
+        if request.lane is None:
+            return
+        following = self._lanes.leave(request)
+        if self._lanes.strict:
+            now = self._now()
+            for each in filter(None, (request, following)):
+                each.deadline_ns = now + int(each.timeout_s * _S)
+        if following is not None and following.link is None:
             self._waiting.append(following)
             self.may_send()
 

@@ -3,6 +3,10 @@
 A node keeps the order within one frame: if it turns a command away or loses it, the same happens to the later commands
 of that lane in the frame. Between frames it promises nothing, since it may have room again, or have become the leader.
 So a command is sent only if each earlier one of its lane is known to be in the log, or precedes it in the same frame.
+
+A request that fails normally just loses its place, because the later ones may belong to other callers. If lanes are
+strict, they all belong to one caller, who will submit them again in order. The lane then ends at the failure, so that
+the log has no gap. A request's timeout then starts when it becomes the first of its lane, and again at its commit.
 """
 
 from __future__ import annotations
@@ -10,10 +14,15 @@ from __future__ import annotations
 from collections import OrderedDict
 from itertools import islice, takewhile
 
-from .requests import Lane, Request
+from ...base.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, TooLarge
+from .requests import Lane, Request, held_back
 
-RUN_MAX = 256
-"""The most commands of one lane in a frame. A full backlog turns all of them away, so more would only be resent."""
+ORDERED_MAX = 256
+"""The most commands with a lane in one frame. A node keeps the order of only so many (``LANE_READS_MAX``)."""
+ORDERED_LEVEL = 4
+"""Nodes that support this feature level keep the order within a frame."""
+REFUSALS = (OperationIdReused, OperationIdExpired, CommandInvalid, TooLarge)
+"""Errors that concern only one command. That command never runs, so even a strict lane goes on."""
 
 
 class Lanes:
@@ -24,6 +33,9 @@ class Lanes:
 
     def __init__(self) -> None:
         self._lanes: dict[Lane, OrderedDict[int, Request]] = {}
+        self.strict = False
+        self._failures: dict[Lane | None, tuple[Request, FencepostError]] = {}
+        """The earliest failure of each strict lane."""
 
     def join(self, request: Request, lane: Lane) -> bool:
         """Add a request to the end of its lane. Returns whether it is the first."""
@@ -36,10 +48,22 @@ class Lanes:
         """The first request of this one's lane, which is the request itself if it waits for no other."""
         return request if request.lane is None else next(iter(self._lanes[request.lane].values()))
 
-    def run(self, first: Request) -> list[Request]:
-        """The first request of a lane, with those that may follow it in the same frame."""
+    def run(self, first: Request, room: int, supported_level: int) -> list[Request]:
+        """The first request of a lane, with those that may follow it in a frame that has ``room`` for so many."""
         assert first.lane is not None
-        return list(takewhile(lambda each: each.link is None, islice(self._lanes[first.lane].values(), RUN_MAX)))
+        if self.strict and supported_level < ORDERED_LEVEL:
+            room = 1
+        return list(takewhile(lambda each: each.link is None, islice(self._lanes[first.lane].values(), room)))
+
+    def failed(self, request: Request, error: FencepostError) -> None:
+        """End a strict lane at this request. Call it before the request leaves its lane."""
+        if self.strict and request.lane is not None and not isinstance(error, REFUSALS) and not self.obstacle(request):
+            self._failures[request.lane] = request, error
+
+    def obstacle(self, request: Request) -> FencepostError | None:
+        """The error for a request that must not be sent, because its strict lane has ended before it."""
+        failure = self._failures.get(request.lane)
+        return held_back(request, *failure) if failure and failure[0].request_id < request.request_id else None
 
     def behind(self, request: Request) -> list[Request]:
         """The later requests of this one's lane, in order."""
@@ -47,7 +71,7 @@ class Lanes:
         return list(takewhile(lambda each: each is not request, requests))[::-1]
 
     def leave(self, request: Request) -> Request | None:
-        """Remove a request from its lane. Returns the request that has to be queued in its place, if any."""
+        """Remove a request from its lane. Returns the request that becomes the first in its place, if any."""
         assert request.lane is not None
         lane, was_first = request.lane, self.first(request) is request
         requests, request.lane = self._lanes[lane], None
@@ -55,5 +79,4 @@ class Lanes:
         if not requests:
             del self._lanes[lane]
             return None
-        following = next(iter(requests.values()))
-        return following if was_first and following.link is None else None
+        return next(iter(requests.values())) if was_first else None

@@ -44,6 +44,7 @@ class Request(Struct, eq=False):
     data: bytes
     operation_id: str
     proposal: bool
+    started_ns: int
     deadline_ns: int
     timeout_s: float
     future: asyncio.Future[Answer]
@@ -60,7 +61,7 @@ class Request(Struct, eq=False):
     lane: Lane | None = None
     """The lane in which the request keeps its place. None once the command is known to be in the log."""
     replayed: bool | None = None
-    """Whether the id was known already, if the request had to be sent again to wait for the command's outcome."""
+    """Whether the id was known already when the commit was reported. A later answer may be to a repeat."""
 
 
 def too_late(request: Request, now_ns: int) -> bool:

@@ -7,9 +7,11 @@ import pytest
 from msgspec.structs import replace
 
 from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown, Wait
-from fencepost.outbox.requests import Answer, AnswerStatus
+from fencepost.outbox.requests import COMMIT_NOTICE, Answer, AnswerStatus
+from fencepost.outbox.service.submissions import LANE_READS_MAX
 from fencepost.outbox.state.codec import decode_submission
 from fencepost.transport import listener
+from fencepost.transport.client.api import use_strict_lanes
 from fencepost.transport.wire import handshake
 
 from ..world import FakeNode, answer, answering, done, silent
@@ -96,13 +98,73 @@ async def test_a_refused_command_lets_its_lane_go_on():
     assert (type(results[0]), node.ledger.effects) == (CommandInvalid, ["b"])
 
 
-async def test_an_older_node_is_asked_for_the_commit_and_then_for_the_outcome(monkeypatch):
+@pytest.fixture
+def older_nodes(monkeypatch):
     def older(node):
         return replace(handshake.welcome_to_client(node), supported_level=3)
 
     monkeypatch.setattr(listener, "welcome_to_client", older)
+
+
+async def test_an_older_node_is_asked_for_the_commit_and_then_for_the_outcome(older_nodes):
     async with FakeNode() as node, client_of(node.address) as client:
         node.once = [committed]
         result = await client.submit(step("a"))
     assert (result.state, result.replayed) == ("succeeded", False)
     assert [each.wait for each in node.submissions] == [Wait.COMMITTED, Wait.DONE]
+
+
+async def test_an_older_node_gets_one_command_of_a_strict_lane_at_a_time(older_nodes):
+    async with FakeNode() as node, client_of(node.address) as client:
+        use_strict_lanes(client)
+        node.once = [BUSY]
+        await asyncio.gather(*(client.submit(step(name)) for name in "abc"))
+    assert node.ledger.effects == ["a", "b", "c"]
+
+
+async def test_a_frame_has_no_more_commands_with_a_lane_than_a_node_keeps_in_order():
+    async with FakeNode() as node, client_of(node.address) as client:
+        await asyncio.gather(*(client.submit(step(number, "abc"[number % 3])) for number in range(600)))
+    assert max(map(len, node.frames)) == LANE_READS_MAX
+
+
+@pytest.mark.parametrize(("script", "error"), [(BUSY, Busy), (silent, OutcomeUnknown)])
+async def test_a_strict_lane_ends_at_a_timeout(script, error):
+    clock = SetClock()
+    async with FakeNode(script=script) as node, Client([node.address], sweep_s=0.02, clock=clock) as client:
+        use_strict_lanes(client)
+        first = asyncio.ensure_future(client.submit(step("a"), timeout_s=1))
+        await node.changes.until(lambda: node.frames)
+        patient = asyncio.ensure_future(client.submit(step("b"), timeout_s=60))
+        await client.call("status", {})
+        node.script = done
+        clock.now_ns += 10**9
+        assert [type(each) for each in await asyncio.gather(first, patient, return_exceptions=True)] == [error, Busy]
+        with pytest.raises(Busy, match="a is before it in its lane"):
+            await client.submit(step("c"))
+        await client.submit(step("other", "bob"))
+    assert set(node.ledger.effects) - {"a"} == {"other"}
+
+
+async def test_the_timeouts_of_a_strict_lane_start_again_with_each_commit():
+    clock, received = SetClock(), []
+
+    def hold(node, connection, request):
+        received.append((connection, request))
+
+    async with FakeNode(script=hold) as node, Client([node.address], sweep_s=0.02, clock=clock) as client:
+        use_strict_lanes(client)
+        results = asyncio.gather(*(client.submit(step(name), timeout_s=3) for name in "abc"))
+        await node.changes.until(lambda: len(received) == 3)
+        finished = []
+        for connection, request in received[:]:
+            probe = asyncio.ensure_future(client.submit(step("probe", ""), timeout_s=1))
+            await client.call("status", {})
+            clock.now_ns += 2 * 10**9
+            with pytest.raises(OutcomeUnknown):  # This shows that the client has checked its deadlines.
+                await probe
+            connection.answer([*finished, committed(node, connection, request)._replace(status=COMMIT_NOTICE)])
+            await client.call("status", {})
+            finished = [done(node, connection, request)]
+        connection.answer(finished)
+        assert [(each.state, each.replayed) for each in await results] == [("succeeded", False)] * 3
