@@ -1,8 +1,7 @@
 """Bulk submission: lanes run concurrently, each in file order.
 
-The next command of a lane is sent only once the previous one is committed, so order survives retries and failovers. To
-wait for a command's execution, the same id is then submitted again. A command without a definite answer blocks its
-lane.
+The rows of a lane are handed to the client in order, and the client sends those that wait together. Its lanes must be
+strict (transport/client/lanes.py), so that it sends nothing more of a lane after a row has timed out.
 """
 
 from __future__ import annotations
@@ -16,9 +15,11 @@ from typing import Any
 
 from ...base import errors
 from ...base.errors import CommandFailed, FencepostError, Outcome
+from ...base.metadata import without_trace
 from ...outbox.requests import Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
+from ...transport.client.lanes import REFUSALS
 from ..payload import ReplayingRounded
 from .dry_run import DryRun
 from .journal import Journal, Unconfirmed
@@ -26,8 +27,6 @@ from .rows import Refusal, Row
 
 PROBLEMS_MAX = 1000
 _CONFLICTS = (errors.OperationIdReused, errors.OperationIdExpired)
-_REFUSALS = (*_CONFLICTS, errors.CommandInvalid, errors.TooLarge)
-"""Errors that concern only one command. Any other error concerns the cluster or the connection, and stops the run."""
 
 
 class Fate(StrEnum):
@@ -118,6 +117,7 @@ class BulkRun:
         self._journal = journal
         self._on_problem = on_problem
         self._stop_line = 0
+        self._metadata_accepted = False
         self._reading: asyncio.Timeout | None = None
         # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
@@ -191,23 +191,31 @@ class BulkRun:
 
     async def _submit(self, row: Row, settled: asyncio.Future[bool]) -> None:
         command = row.command
-        # For a command with a lane, first wait only for the commit, after which the lane's next row can be sent. For a
-        # command without a lane, one request waits for the final answer.
-        first_wait = Wait.COMMITTED if command.lane else self._wait
+        # A node that refuses a command still takes the rest of the frame. So if a refusal would stop the run, the
+        # lane's next row waits for this one's commit. A cluster with a low feature level refuses metadata in that way.
+        tries_metadata = not self._metadata_accepted and bool(command.metadata and without_trace(command.metadata))
+        holds_lane = self._stop_on_error or tries_metadata
+        # A command that is only accepted may still be lost, and the next one of its lane would then overtake it.
+        first_wait = Wait.COMMITTED if command.lane and (holds_lane or self._wait is Wait.ACCEPTED) else self._wait
         try:
             if self._journal is not None and (fate := await self._journal.checked_fate(row.line, command)):
                 settled.set_result(True)
                 self._resumed(fate)
                 return
             self.summary.submitted += 1
+            if not holds_lane:
+                settled.set_result(True)  # The client has this row before the next row's task can run.
             answer = await self._client.submit(command, wait=first_wait)
         except FencepostError as error:
-            if isinstance(error, _REFUSALS):
+            if isinstance(error, REFUSALS) and not settled.done():
                 settled.set_result(True)  # A refused command never runs, so the lane's next row may be sent.
             self._end(row.line, command.operation_id, _fate(error), error)
             return
-        settled.set_result(True)
+        if holds_lane:
+            settled.set_result(True)
         replayed = answer.replayed
+        if tries_metadata and not replayed:
+            self._metadata_accepted = True
         if self._wait is Wait.DONE and not answer.code and answer.state not in TERMINAL:
             try:
                 answer = await self._client.submit(command, wait=Wait.DONE)
@@ -232,7 +240,8 @@ class BulkRun:
             self._journal.record(line, command, fate.value)
         if error is None:
             return
-        definite = isinstance(error, (*_REFUSALS, CommandFailed, Unconfirmed))
+        # Any other error concerns the cluster or the connection, and stops the run.
+        definite = isinstance(error, (*REFUSALS, CommandFailed, Unconfirmed))
         if not summary.stopped and (self._stop_on_error or not definite):
             summary.stopped = f"at line {line}: {error.code}"
             self._stop_line = line if definite else 0
@@ -249,4 +258,4 @@ class BulkRun:
 def _fate(error: FencepostError) -> Fate:
     if error.outcome is Outcome.UNKNOWN:
         return Fate.UNKNOWN
-    return Fate.REFUSED if isinstance(error, _REFUSALS) else Fate.NOT_SUBMITTED
+    return Fate.REFUSED if isinstance(error, REFUSALS) else Fate.NOT_SUBMITTED

@@ -10,7 +10,7 @@ from typing import Any
 from ...base.errors import FencepostError
 from ...outbox.requests import Wait
 from ...outbox.state.codec import Command, check_command
-from ...transport.client.api import Client
+from ...transport.client.api import Client, use_strict_lanes
 from ..app import Session, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option
@@ -85,6 +85,7 @@ async def _submit(
     submitter = DryRun() if dry_run else ReplayingRounded(client, render.warning)
     run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem)
     async with client, names:
+        use_strict_lanes(client)
         if isinstance(submitter, DryRun):
             await submitter.learn_fields(client, resource, effect, render.warning)
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import threading
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Container, Coroutine, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -221,6 +221,8 @@ class Tap:
     def __init__(self) -> None:
         self.submissions: list[tuple[str, int]] = []
         """The operation id and :class:`Wait` of each submission."""
+        self.frame_sizes: list[int] = []
+        """The number of submissions in each frame."""
         self.calls: list[tuple[str, str, dict[str, Any]]] = []
         """The node, method and parameters of each call."""
         self.turned_away: dict[str, list[tuple[AnswerStatus, str]]] = {}
@@ -252,15 +254,23 @@ class _Tapped:
         self.propose, self.closed = handler.propose, handler.closed
 
     def submit(self, connection: Any, requests: list[Any]) -> None:
+        """Like a node, keep the frame together, and turn away the rest of a lane with a command to be retried."""
+        passed, lost, stopped = [], set(), {}
         for request in requests:
-            operation_id = decode_submission(request.data).operation_id
-            self._tap.submissions.append((operation_id, request.wait))
-            if answers := self._tap.turned_away.get(operation_id):
-                status, code = answers.pop(0)
+            command = decode_submission(request.data)
+            self._tap.submissions.append((command.operation_id, request.wait))
+            answers = self._tap.turned_away.get(command.operation_id)
+            if answer := stopped.get(command.lane) or (answers and answers.pop(0)):
+                status, code = answer
                 connection.answer([Answer(request.request_id, int(status), 0, 0, False, "", b"", code, "")])
+                if command.lane and status is not AnswerStatus.REFUSED:
+                    stopped[command.lane] = answer
             else:
-                lost = operation_id in self._tap.unanswered
-                self._handler.submit(_Edited(connection) if lost else connection, [request])
+                passed.append(request)
+                if command.operation_id in self._tap.unanswered:
+                    lost.add(request.request_id)
+        self._tap.frame_sizes.append(len(requests))
+        self._handler.submit(_Edited(connection, lost=lost) if lost else connection, passed)
 
     def call(self, connection: Any, request_id: int, method: str, parameters: dict[str, Any]) -> None:
         tap = self._tap
@@ -277,14 +287,14 @@ class _Tapped:
 
 
 class _Edited:
-    """A connection that loses the answers to submissions, and edits replies."""
+    """A connection that loses the answers to the requests in ``lost``, and edits replies."""
 
-    def __init__(self, connection: Any, edit: Any = None) -> None:
-        self._connection, self._edit = connection, edit
+    def __init__(self, connection: Any, edit: Any = None, lost: Container[int] = ()) -> None:
+        self._connection, self._edit, self._lost = connection, edit, lost
         self.reply_error = connection.reply_error
 
     def answer(self, answers: list[Answer]) -> None:
-        pass
+        self._connection.answer([each for each in answers if each.request_id not in self._lost])
 
     def reply(self, request_id: int, body: Any) -> None:
         self._connection.reply(request_id, self._edit(body))

@@ -11,7 +11,6 @@ import signal
 import subprocess
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -24,29 +23,11 @@ from fencepost.cli.output import Renderer
 from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.outbox.state.codec import Command, digest
 
+from .bulk_helpers import FATES, bulk, counts, write
 from .nodes import Cluster, unused_address
 from .running import PROGRAM, environment, run, start
 
 pytestmark = pytest.mark.slow
-
-FATES = ("done", "replayed", "failed", "refused", "not_submitted", "unknown")
-
-
-def write(path: Path, rows: list[Any]) -> str:
-    path.write_text("".join((row if isinstance(row, str) else json.dumps(row)) + "\n" for row in rows))
-    return f"@{path}"
-
-
-def bulk(cluster: Cluster, source: str, *more: str, effect: str = "credit") -> tuple[int, dict[str, Any]]:
-    result = run("submit", "ledger", effect, "--bulk", source, "--endpoints", cluster.endpoints, "-o", "json", *more)
-    assert result.stdout, result.stderr
-    body = json.loads(result.stdout)
-    assert sum(body[fate] for fate in FATES) == body["lines"]
-    return result.exit_code, body
-
-
-def counts(body: dict[str, Any]) -> dict[str, int]:
-    return {fate: body[fate] for fate in FATES if body[fate]}
 
 
 def test_real_webhooks_are_applied_once_and_then_replayed(cluster: Cluster, data_folder: Path) -> None:
@@ -153,12 +134,13 @@ def test_stop_on_error_submits_nothing_after_the_first_bad_line(cluster: Cluster
     assert cluster.ids() == ["before"]
 
 
-def test_an_unanswered_command_blocks_its_lane(cluster: Cluster, tmp_path: Path) -> None:
+def test_an_unanswered_command_blocks_its_lane_with_stop_on_error(cluster: Cluster, tmp_path: Path) -> None:
     cluster.tap.unanswered.add("u1")
     rows = [{"id": f"u{number}", "lane": "u"} for number in range(4)]
     # The first row is submitted without the short timeout.
     bulk(cluster, write(tmp_path / "rows", rows[:1]), "--lane-field", "lane")
-    code, body = bulk(cluster, write(tmp_path / "rows", rows), "--lane-field", "lane", "--timeout", "500ms")
+    flags = ("--lane-field", "lane", "--timeout", "500ms", "--stop-on-error")
+    code, body = bulk(cluster, write(tmp_path / "rows", rows), *flags)
     assert (code, counts(body)) == (5, {"replayed": 1, "unknown": 1, "not_submitted": 2})
     assert {identity for identity, _ in cluster.tap.submissions} == {"u0", "u1"}
     cluster.tap.unanswered.clear()
