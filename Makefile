@@ -109,6 +109,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.growth
 	$(PY) -m benchmarks.backlog
 	$(PY) -m benchmarks.large
+	$(PY) -m benchmarks.bulk
 
 mutate: $(VENV)/dev.stamp
 	$(PY) -m tests.project.mutate $(ARGS)
