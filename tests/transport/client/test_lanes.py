@@ -168,3 +168,14 @@ async def test_the_timeouts_of_a_strict_lane_start_again_with_each_commit():
             finished = [done(node, connection, request)]
         connection.answer(finished)
         assert [(each.state, each.replayed) for each in await results] == [("succeeded", False)] * 3
+
+
+async def test_a_strict_lane_waits_out_only_one_timeout_of_a_silent_node():
+    clock = SetClock()
+    async with FakeNode(script=silent) as node, Client([node.address], sweep_s=0.02, clock=clock) as client:
+        use_strict_lanes(client)
+        results = [asyncio.ensure_future(client.submit(step(name), timeout_s=1)) for name in "abc"]
+        await node.changes.until(lambda: node.frames)
+        clock.now_ns += 10**9
+        await asyncio.wait(results[:1])
+        assert [type(each.exception()) for each in results] == [OutcomeUnknown] * 3
