@@ -6,6 +6,7 @@ from ...base.errors import CommittedConflict
 from .events import Role
 from .messages import AppendEntries, AppendEntriesResponse
 from .state import RaftState
+from .turns import plan_turn
 
 
 def handle_append_entries(state: RaftState, source: str, message: AppendEntries) -> None:
@@ -61,6 +62,7 @@ def heard_from_leader(state: RaftState) -> None:
     state.leader_down = False
     state.removed = False
     state.reset_election_deadline()
+    plan_turn(state)
 
 
 def _count_known(state: RaftState, message: AppendEntries) -> int:

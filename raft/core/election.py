@@ -9,12 +9,14 @@ from .progress import Progress
 from .quorum import VoteResult, vote_result
 from .replication import broadcast_append
 from .state import RaftState
+from .turns import give_way
 
 
 def start_election(state: RaftState, *, early: bool = False) -> None:
     """Start an election, beginning with a pre-vote.
 
-    ``early`` means that the leader was reported down (see ``failover``). The election timer is then not reset.
+    ``early`` means that the leader was reported down (see ``failover``), or that it is this node's turn (see
+    ``turns``). The election timer is then not reset.
     """
     if not early:
         state.reset_election_deadline()
@@ -23,7 +25,7 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
     if state.disk_is_stalled():
         return  # This node could not persist its own vote, so let a node with a working disk campaign.
     if state.options.pre_vote:
-        _start_pre_vote(state, "the leader is down" if early else "election timeout")
+        _start_pre_vote(state, "the leader is down" if early and state.leader_down else "election timeout")
     else:
         campaign(state, transfer=False)
 
@@ -130,6 +132,8 @@ def handle_pre_vote(state: RaftState, source: str, message: PreVote) -> None:
     else:
         reason = _vote_refusal(state, message.term, message.last_log_index, message.last_log_term)
     state.send(source, PreVoteResponse(state.current_term, not reason, message.round, reason))
+    if not reason:
+        give_way(state, source, message)
 
 
 def handle_pre_vote_response(state: RaftState, source: str, message: PreVoteResponse) -> None:

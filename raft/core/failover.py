@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from .events import Role
 from .state import RaftState
+from .turns import turn_delay
 
 
 def peer_down(state: RaftState, peer: str) -> None:
@@ -21,9 +22,10 @@ def peer_down(state: RaftState, peer: str) -> None:
     if state.role is not Role.FOLLOWER or peer != state.leader or state.leader_down:
         return
     state.leader_down = True
+    state.turns_after = ""
     # Each voter starts at a different time, which avoids a split vote. It tries twice more, in case other voters had
     # not yet noticed that the leader is down.
     heartbeat = state.options.heartbeat_interval
     rank = sum(voter < state.node_id for voter in state.voting_peers if voter != peer)
-    first = state.now + heartbeat // 10 + rank * heartbeat // 3
+    first = state.now + turn_delay(state, rank)
     state.early_elections = [first, first + 3 * heartbeat // 2, first + 4 * heartbeat]

@@ -13,7 +13,9 @@ class Options:
     """All times are nanoseconds; see docs/tuning.md. Raises :class:`ConfigurationError` for inconsistent values."""
 
     election_timeout: int = SECOND
-    """A follower campaigns when it has not heard from a leader for a random time of one to two times this value."""
+    """A follower campaigns when it has not heard from a leader for this long: first in its turn (see ``turns``), and
+    then at random intervals of one to two times this value.
+    """
     heartbeat_interval: int = 100 * MILLISECOND
     """How often the leader sends heartbeats. It skips followers that were sent a message in the last half interval, so
     the longest gap is 1.5 intervals.

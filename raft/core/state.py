@@ -122,7 +122,9 @@ class RaftState:
         self.leader_down = False
         """Whether the leader has been reported down since its last message (see ``failover``)."""
         self.early_elections: list[int] = []
-        """The times, in ascending order, at which to start a pre-vote early because the leader was reported down."""
+        """The times, in ascending order, at which to start a pre-vote early (see ``failover`` and ``turns``)."""
+        self.turns_after = ""
+        """The leader after whose silence this node takes a turn. It is empty once the election timer is reset."""
         self.link_broke_at: dict[str, int] = {}
         self.lease_contact = 0
         """Like ``quorum_contact``, but it leaves out followers whose connection has broken since they
@@ -455,6 +457,7 @@ class RaftState:
         timeout = self.options.election_timeout
         self.election_deadline = self.now + self.between(timeout, 2 * timeout)
         self.early_elections.clear()
+        self.turns_after = ""
 
     def become_follower(self, term: int, leader: str, reason: str) -> None:
         """Follow in ``term``. Only a strictly higher term clears the vote."""

@@ -136,7 +136,7 @@ class Raft(RaftState):
             case StepDown():
                 if self.role is not Role.FOLLOWER or self.excluded:
                     self.become_follower(self.current_term, "", event.reason)
-                    # Let the others campaign first. Their timers expire within two timeouts of the last heartbeat.
+                    # Let the others campaign first. Their timers expire within about two timeouts.
                     self.election_deadline += 2 * self.options.election_timeout
             case Read():
                 read_index.handle_read(self, event)

@@ -116,7 +116,7 @@ class RaftConfiguration:
     election_timeout_ns: int = setting(
         "election_timeout",
         DURATION,
-        "time without a leader before an election; randomised up to twice this",
+        "time without a leader before an election; later attempts are randomised up to twice this",
         default=SECOND,
     )
 

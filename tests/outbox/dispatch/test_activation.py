@@ -99,7 +99,8 @@ def test_applying_older_entries_does_not_start_the_activation() -> None:
     """The new leader applies older entries while its slow disk still writes the no-op. No fence may be claimed yet."""
     with World(seed=3) as world:
         old = world.active_leader()
-        slow, other = [node for node in world.up() if node is not old]
+        followers = [node for node in world.up() if node is not old]
+        slow, other = sorted(followers, key=lambda node: node.name < old.name)  # The slow one has the first turn.
         world.submit(old, "a", wait=Wait.COMMITTED)
         world.until(lambda: slow.raft.log.last_index == other.raft.log.last_index > 2)
         index = slow.raft.log.last_index

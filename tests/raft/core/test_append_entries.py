@@ -5,6 +5,7 @@ from __future__ import annotations
 from fencepost.base.units import SECOND
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import AppendEntriesResponse
+from fencepost.raft.core.turns import turn_delay
 
 from .single_node import SingleNode, entries, entry
 
@@ -35,7 +36,7 @@ def test_rejected_append_still_resets_the_election_timer() -> None:
     node.now += SECOND // 2
     node.append(2, (9, 2))
     assert (node.raft.leader, node.raft.last_leader_contact) == ("n2", node.now)
-    assert node.raft.deadline() == node.now + SECOND
+    assert node.raft.deadline() == node.now + SECOND + turn_delay(node.raft, 1)
 
 
 def test_stale_term_append_is_rejected_and_resets_no_timer() -> None:

@@ -15,6 +15,7 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
 )
 from fencepost.raft.core.options import Options
+from fencepost.raft.core.turns import turn_delay
 
 from .cluster import Cluster
 from .single_node import FIVE, SingleNode, entries
@@ -269,6 +270,8 @@ def test_election_timeout_is_random_between_one_and_two_times_the_setting() -> N
     node.raft.between = lambda low, high: asked.append((low, high)) or high
     node.append(5, (0, 0))
     assert asked == [(SECOND, 2 * SECOND)]
+    assert node.raft.election_deadline == node.now + 2 * SECOND + turn_delay(node.raft, 2)  # It follows two turns.
+    node.advance(node.raft.election_deadline - node.now)
     assert node.raft.deadline() == node.now + 2 * SECOND
 
 

@@ -38,7 +38,8 @@ def test_followers_of_a_dead_leader_campaign_in_turn():
 
 def test_early_campaigns_after_a_leaders_death_are_limited_and_do_not_postpone_the_election_timeout():
     node = follower_of_n2("n2")
-    assert pre_votes_within(node, SECOND - 1) == 3
+    timeout = follower_of_n2().raft.election_deadline - node.now
+    assert pre_votes_within(node, timeout - 1) == 3
     assert pre_votes_within(node, 1) == 1
     assert node.raft.current_term == 1
 

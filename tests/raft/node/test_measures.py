@@ -76,7 +76,9 @@ def test_vote_refused_for_a_stale_log_counts_once_per_voter() -> None:
         world.isolate(behind.name)
         world.done(leader, "a", "b")
         world.crash(leader.name)
+        world.advance(1.1 * ELECTION_S)  # Until then, the reason would be that the leader is alive.
         world.heal()
+        world.campaign(behind.name)
         assert world.active_leader() is other
         assert behind.raft.votes_refused == {"log-behind": 1}
         assert other.raft.votes_refused == {}
