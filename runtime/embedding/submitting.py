@@ -152,17 +152,19 @@ class Submissions:
                 self._deadlines.remove(key)
         tries = _Tries(
             here=lambda: self._connection.propose(data),
-            elsewhere=lambda left_s: self._forward(data, wrapped, left_s),
+            elsewhere=lambda left_s: self._forward(data, operation_id, wrapped, left_s),
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
         return await self._retry(tries, lambda answer: applied_of(answer, results, self.awaited), deadline, first)
 
-    async def _forward(self, data: bytes, wrapped: Callable[[], bytes] | None, timeout_s: float) -> Answer:
+    async def _forward(
+        self, data: bytes, operation_id: str, wrapped: Callable[[], bytes] | None, timeout_s: float
+    ) -> Answer:
         deadline = self._loop.time() + timeout_s
         if wrapped is not None:
             try:
-                answer = await self._client.propose(wrapped(), timeout_s=timeout_s)
+                answer = await self._client._propose(wrapped(), operation_id, timeout_s)
                 # Before 0.3.0 a leader appended what it did not understand, and every node then ignored it.
                 if decode_result(answer.result).status != Status.INVALID:
                     return answer
@@ -170,7 +172,7 @@ class Submissions:
                 raise
             except CommandInvalid:
                 pass  # The leader's release may not know the wrapped form. Nothing was applied, so send the plain one.
-        return await self._client.propose(data, timeout_s=max(deadline - self._loop.time(), 0.001))
+        return await self._client._propose(data, operation_id, max(deadline - self._loop.time(), 0.001))
 
     # -- one deadline over all tries ----------------------------------------------------------------
 

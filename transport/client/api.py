@@ -166,8 +166,12 @@ class Client(AdminClient):
         Proposals have no id and cannot be deduplicated. They are retried only if definitely not executed; otherwise
         :class:`OutcomeUnknown` is raised at once. More than 1 MiB raises :class:`CommandInvalid` before sending.
         """
-        limit_s = self._limit_s(timeout_s)
-        return await self._engines.current().start(int(Wait.DONE), _checked_proposal(data), "", limit_s)
+        return await self._propose(data, "", timeout_s)
+
+    def _propose(self, data: bytes, operation_id: str, timeout_s: Duration | None) -> asyncio.Future[Answer]:
+        """An embedded node passes the ``operation_id`` by which its machine deduplicates, which allows resending."""
+        limit_s, engine = self._limit_s(timeout_s), self._engines.current()
+        return engine.start(int(Wait.DONE), _checked_proposal(data), operation_id, limit_s, proposal=True)
 
     def lead(
         self,

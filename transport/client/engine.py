@@ -8,9 +8,11 @@ and one periodic sweep checks deadlines and silent links. See docs/lifecycle.md:
     unknown, link lost    a submission is resent, and now ends only with a definite answer or OutcomeUnknown;
                           a proposal cannot be deduplicated and fails with OutcomeUnknown
     late, with new leader a submission is sent to the new leader too; a proposal waits
+    silent, and replaced  the same, without waiting until the request is late (silence.py)
     deadline              OutcomeUnknown if it may have been executed, otherwise the cause of the delay
 
-The submissions of a lane are sent and resent in order (lanes.py).
+The submissions of a lane are sent and resent in order (lanes.py). An embedded node's proposal with an id is resent like
+a submission.
 """
 
 from __future__ import annotations
@@ -101,9 +103,16 @@ class Engine:
         self._lanes.strict = True
 
     def start(
-        self, wait: int, data: bytes, operation_id: str, timeout_s: float, lane: Lane | None = None
+        self,
+        wait: int,
+        data: bytes,
+        operation_id: str,
+        timeout_s: float,
+        lane: Lane | None = None,
+        *,
+        proposal: bool = False,
     ) -> asyncio.Future[Answer]:
-        """Queue a command, or a proposal if ``operation_id`` is empty. The future completes within the timeout."""
+        """Queue a command or a proposal. The future completes within the timeout."""
         if self.closed:
             raise closed_error()
         loop = self._loop
@@ -115,7 +124,7 @@ class Engine:
         now = self._now()
         deadline_ns = now + int(timeout_s * _S)
         future: asyncio.Future[Answer] = loop.create_future()
-        request = Request(request_id, wait, data, operation_id, not operation_id, now, deadline_ns, timeout_s, future)
+        request = Request(request_id, wait, data, operation_id, proposal, now, deadline_ns, timeout_s, future)
         self._table[request_id] = request
         if lane is None or self._lanes.join(request, lane):
             self._waiting.append(request)
@@ -188,10 +197,12 @@ class Engine:
         if proposals:
             link.write(encode_propose(proposals))
 
-    def leader_confirmed(self, link: ClientLink) -> None:
+    def leader_confirmed(self, link: ClientLink, replaced: ClientLink | None) -> None:
         for request in self._table.values():
             old = request.link
-            if old is not None and old is not link and request.sweeps >= LATE_SWEEPS and not request.proposal:
+            if old is None or old is link or not request.operation_id:
+                continue
+            if old is replaced or request.sweeps >= LATE_SWEEPS:
                 self._maybe_executed(request, f"{old.endpoint.address} received it and no longer leads")
         self._waiting.sort(key=lambda request: request.request_id)
 
@@ -233,7 +244,7 @@ class Engine:
         request.link = None
         request.uncertain = True
         request.why = why
-        if request.proposal:
+        if not request.operation_id:
             self._fail(request, failure_of(request, self.endpoints.tried()))
         elif self._lanes.first(request) is request:
             self._waiting.append(request)
@@ -294,7 +305,7 @@ class Engine:
                 # The node may be deposed or partitioned and never learn the outcome, so resend the request to another
                 # node.
                 self.endpoints.move_on_from(link.endpoint)
-            if in_doubt or request.proposal:
+            if in_doubt or not request.operation_id:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
                 return
         elif answer.code == "NOT_LEADER":
@@ -337,7 +348,7 @@ class Engine:
             for request in self._table.values():
                 request.sweeps += 1
                 late = late or (request.link is not None and request.sweeps >= LATE_SWEEPS)
-            self.search.sweep_requests(late=late)
+            self.search.sweep_requests(pending=bool(self._table), late=late)
             self._give_up_if_unreachable(now)
         next_at = self._link_check_at_ns
         for request in list(self._table.values()):
@@ -351,6 +362,8 @@ class Engine:
         self._waiting = [request for request in self._waiting if not request.future.done()]
         if self._table or self.search.awaits_answers:
             self._sweep_alarm.set(next_at)
+        else:
+            self.search.silence.stop()
 
     def _give_up_if_unreachable(self, now: int) -> None:
         if self.options.unreachable_after_s is None:
@@ -425,6 +438,7 @@ class Engine:
         self.closed = True
         self._wake_alarm.close()
         self._sweep_alarm.close()
+        self.search.silence.close()
         tried = self.endpoints.tried()
         for request in list(self._table.values()):
             self._fail(request, closing_of(request, tried))

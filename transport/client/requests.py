@@ -43,6 +43,7 @@ class Request(Struct, eq=False):
     wait: int
     data: bytes
     operation_id: str
+    """Empty if the cluster cannot deduplicate the request, which must then not be sent twice."""
     proposal: bool
     started_ns: int
     deadline_ns: int

@@ -18,6 +18,7 @@ from ..backoff import jittered_s
 from .endpoints import Endpoints
 from .link import ClientLink, ClientOptions, Endpoint, LinkOwner
 from .requests import last_leader_of
+from .silence import SilenceWatch
 
 SWEEP_S = 0.25
 SILENT_SWEEPS = 4
@@ -54,8 +55,8 @@ class SearchOwner(LinkOwner, Protocol):
     def leader_seen(self, link: ClientLink) -> None:
         """The node on ``link`` leads or names a leader."""
 
-    def leader_confirmed(self, link: ClientLink) -> None:
-        """The node on ``link`` is a confirmed leader: resend overdue requests to it."""
+    def leader_confirmed(self, link: ClientLink, replaced: ClientLink | None) -> None:
+        """The node on ``link`` is a confirmed leader: resend overdue requests to it, and those on ``replaced``."""
 
     def refused_by_all(self) -> None:
         """Every endpoint refused the handshake, so waiting is pointless."""
@@ -72,6 +73,7 @@ class LeaderSearch:
         self._randomness = options.randomness
         self._wake_alarm = wake
         self.endpoints = Endpoints(addresses, options)
+        self.silence = SilenceWatch(options, self._probe_others)
         self._hold_until_ns = 0
         self._redirects = 0
         self._leaderless_sweeps = 0
@@ -242,24 +244,35 @@ class LeaderSearch:
             self._probe_all()
         return None
 
-    def sweep_requests(self, *, late: bool) -> None:
+    def sweep_requests(self, *, pending: bool, late: bool) -> None:
         """Ask nodes for their status if queued requests have no leader, or if an answer is ``late``.
 
         Pings are not enough, because a leader that is cut off from its peers still answers pings. A late answer usually
-        means a slow effect, so only the leader is asked at first.
+        means a slow effect, so only the leader is asked at first. While any request is ``pending``, the leader is also
+        watched for silence.
         """
+        target, named = self.endpoints.target, self.endpoints.named
+        if not pending or self.endpoints.leader_is_full:
+            self.silence.stop()
+        elif target.link is not None and target.link.outstanding:
+            self.silence.watch(target)
+        elif named is not None and named.connecting:
+            self.silence.watch(named)
         leaderless = (self._owner.waiting or self._hold_until_ns) and not self.endpoints.leader_is_full
         self._leaderless_sweeps = self._leaderless_sweeps + 1 if leaderless else 0
         self._trusted_sweeps -= 1
         if self._leaderless_sweeps >= 2:
             self._probe_all()
         elif late and self._trusted_sweeps <= 0:
-            self._probe(self.endpoints.target, widen=True)
+            self._probe(target, widen=True)
 
-    def _probe_all(self) -> None:
+    def _probe_others(self) -> None:
+        self._probe_all(but=self.silence.silent)
+
+    def _probe_all(self, *, but: Endpoint | None = None) -> None:
         now = self._now()
         for endpoint in self.endpoints:
-            if endpoint.link is not None or endpoint.not_before_ns <= now:
+            if endpoint is not but and (endpoint.link is not None or endpoint.not_before_ns <= now):
                 self._probe(endpoint)
 
     def _probe(self, endpoint: Endpoint, *, widen: bool = False) -> None:
@@ -269,11 +282,14 @@ class LeaderSearch:
         if endpoint.link is None:
             self.connect(endpoint)
         else:
-            self._owner.call_on(endpoint.link, "status", PROBE).add_done_callback(partial(self._probed, endpoint.link))
+            reply = self._owner.call_on(endpoint.link, "status", PROBE)
+            reply.add_done_callback(partial(self._probed, endpoint.link, self._now()))
 
-    def _probed(self, link: ClientLink, future: asyncio.Future[Any]) -> None:
+    def _probed(self, link: ClientLink, asked_ns: int, future: asyncio.Future[Any]) -> None:
         widen = self._probing.pop(link.endpoint, False)
         status = None if future.exception() else future.result()
+        if status is not None:
+            self.silence.probe_ns = self._now() - asked_ns
         leads = not link.closed and isinstance(status, dict) and self.heard(link, status)
         if widen and not leads:
             self._probe_all()
@@ -302,7 +318,7 @@ class LeaderSearch:
 
         if confirmed:
             self._trusted_sweeps = LATE_SWEEPS
-            self._owner.leader_confirmed(link)
+            self._owner.leader_confirmed(link, self._end_silence(endpoint))
         if leads:
             self.endpoints.target = endpoint
             self._owner.may_send()
@@ -310,3 +326,12 @@ class LeaderSearch:
                 self._found.set_result(endpoint)
                 self._found = None
         return confirmed
+
+    def _end_silence(self, leader: Endpoint) -> ClientLink | None:
+        """Stop looking for a successor. Returns the link to the silent node that ``leader`` has replaced, if any."""
+        silent = self.silence.silent
+        if silent is None:
+            return None
+        self.silence.stop()
+        self._hold_until_ns = 0
+        return None if silent.node_id == leader.node_id else silent.link  # One node may have two addresses.

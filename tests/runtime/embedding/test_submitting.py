@@ -44,7 +44,7 @@ class OthersThatRefuse:
     def __init__(self, error: FencepostError) -> None:
         self._error = error
 
-    async def propose(self, data: bytes, *, timeout_s: float) -> Answer:
+    async def _propose(self, data: bytes, operation_id: str, timeout_s: float) -> Answer:
         raise self._error
 
     async def close(self) -> None: ...

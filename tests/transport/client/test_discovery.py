@@ -86,6 +86,23 @@ async def test_unanswered_submissions_move_to_a_new_leader_but_proposals_do_not(
         await proposal
 
 
+async def test_a_lane_leaves_a_silent_leader_in_order_and_only_for_a_confirmed_successor():
+    async with (
+        Member("n1", role="leader") as old,
+        Member("n2") as new,
+        Proxy(old.address) as proxy,
+        Client([proxy.address, new.address], sweep_s=0.4, clock=SteadyClock()) as client,
+    ):
+        await client.submit(command("before"))
+        proxy.frozen, new.role, new.term, new.confirmed = True, "leader", old.term + 1, False
+        submissions = asyncio.gather(*(client.submit(Command(name, "r", "e", "lane", b"{}")) for name in "abc"))
+        await new.changes.until(lambda: len(new.calls) >= 2)
+        assert not new.submissions
+        new.confirmed = True
+        await submissions
+        assert (new.ledger.effects, old.gone) == (["a", "b", "c"], [])
+
+
 async def test_bad_proposal_is_refused_without_affecting_others():
     async with FakeNode() as node, client_of(node.address) as client:
         proposals = map(client.propose, (b"a", bytes(64 << 20), "text", b"b"))
