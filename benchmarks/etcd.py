@@ -101,20 +101,20 @@ def _quantile(ordered: list[int], share: float) -> float:
 
 
 @contextmanager
-def running(directory: Path, value_bytes: int) -> Iterator[Etcd]:
+def running(directory: Path, value_bytes: int, *flags: str) -> Iterator[Etcd]:
     """Start three etcd processes under ``directory``, wait for a leader, end them again."""
     directory.mkdir(parents=True)
     peers = free_peer_addresses(["a", "b", "c"])
     with ExitStack() as stack:
-        members = [stack.enter_context(_Member(directory, name, peers)) for name in peers]
+        members = [stack.enter_context(_Member(directory, name, peers, flags)) for name in peers]
         body = directory / "put.bin"
         body.write_bytes(put_request(value_bytes))
         yield Etcd(directory, {f"127.0.0.1:{member.port}": member for member in members}, body)
 
 
 class _Member(Server):
-    def __init__(self, folder: Path, name: str, peers: dict[str, str]) -> None:
-        self.name, self._peers = name, peers
+    def __init__(self, folder: Path, name: str, peers: dict[str, str], flags: tuple[str, ...]) -> None:
+        self.name, self._peers, self._flags = name, peers, flags
         super().__init__(folder)
 
     def command(self) -> list[str]:
@@ -124,7 +124,7 @@ class _Member(Server):
             "etcd", "--name", self.name, "--data-dir", str(self.folder / self.name),
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
             "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--initial-cluster", initial, "--initial-cluster-state", "new", "--log-level", "error",
+            "--initial-cluster", initial, "--initial-cluster-state", "new", "--log-level", "error", *self._flags,
         ]  # fmt: skip
 
 

@@ -124,8 +124,9 @@ async def test_benchmark_rounds_alternate_wait_for_an_idle_cpu_and_discard_distu
     assert await rounds.alternate({"a": measure, "b": measure}, 2) == {"a": [2, 5], "b": [3, 4]}
 
 
-def test_failover_is_measured_for_both_systems() -> None:
-    ours, theirs = run("benchmarks.failover", "--rounds", "1").splitlines()[1:]
+@pytest.mark.parametrize("fault", ["", "--freeze --timeout-ms 500"])
+def test_failover_is_measured_for_both_systems(fault: str) -> None:
+    ours, theirs = run("benchmarks.failover", "--rounds", "1", *fault.split()).splitlines()[1:]
     assert ours.startswith("fencepost  median")
     assert theirs.endswith("1.00 x etcd")
 
