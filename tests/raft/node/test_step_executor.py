@@ -179,8 +179,8 @@ def test_outputs_of_a_step_are_carried_out_in_a_fixed_order() -> None:
         loop.applier.last_applied = 3
         witness.turn(loop)
     assert witness.seen == [
-        "persist 1",
         "send n2",
+        "persist 1",
         "store 30",
         "read for n3",
         "adopt 5",
