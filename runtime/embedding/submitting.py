@@ -45,7 +45,7 @@ _LOG = get_logger("fencepost.embedding")
 R = TypeVar("R")
 
 PAUSE_S = 0.05
-"""Delay before retrying after a lost response."""
+"""The delay after each lost response but the first, which a successor may be ready to answer."""
 _REFUSALS: dict[int, type[FencepostError]] = {
     Status.REUSED: OperationIdReused,
     Status.EXPIRED: OperationIdExpired,
@@ -204,10 +204,10 @@ class Submissions:
             except OutcomeUnknown as error:
                 if not tries.repeats or self._loop.time() >= deadline:
                     raise
-                unknown = error
+                pause_s, unknown = PAUSE_S if unknown else 0, error
             except FencepostError as error:
                 raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(pause_s)
 
     async def _here(self, tries: _Tries, sent: asyncio.Future[Answer], deadline: float) -> Answer:
         """Wait for the local node's answer. Raises the node's refusal, or :class:`OutcomeUnknown`."""

@@ -169,7 +169,7 @@ class Client(AdminClient):
         return await self._propose(data, "", timeout_s)
 
     def _propose(self, data: bytes, operation_id: str, timeout_s: Duration | None) -> asyncio.Future[Answer]:
-        """An embedded node passes the ``operation_id`` by which its machine deduplicates, which allows resending."""
+        """An embedded node passes the ``operation_id`` by which its machine deduplicates, and repeats the call."""
         limit_s, engine = self._limit_s(timeout_s), self._engines.current()
         return engine.start(int(Wait.DONE), _checked_proposal(data), operation_id, limit_s, proposal=True)
 

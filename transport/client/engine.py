@@ -11,8 +11,8 @@ and one periodic sweep checks deadlines and silent links. See docs/lifecycle.md:
     silent, and replaced  the same, without waiting until the request is late (silence.py)
     deadline              OutcomeUnknown if it may have been executed, otherwise the cause of the delay
 
-The submissions of a lane are sent and resent in order (lanes.py). An embedded node's proposal with an id is resent like
-a submission.
+The submissions of a lane are sent and resent in order (lanes.py). An embedded node's proposal with an id does not wait
+for a replaced leader. It fails with OutcomeUnknown, so that the node can repeat it.
 """
 
 from __future__ import annotations
@@ -198,7 +198,7 @@ class Engine:
             link.write(encode_propose(proposals))
 
     def leader_confirmed(self, link: ClientLink, replaced: ClientLink | None) -> None:
-        for request in self._table.values():
+        for request in list(self._table.values()):
             old = request.link
             if old is None or old is link or not request.operation_id:
                 continue
@@ -244,7 +244,7 @@ class Engine:
         request.link = None
         request.uncertain = True
         request.why = why
-        if not request.operation_id:
+        if request.proposal:
             self._fail(request, failure_of(request, self.endpoints.tried()))
         elif self._lanes.first(request) is request:
             self._waiting.append(request)
@@ -305,7 +305,7 @@ class Engine:
                 # The node may be deposed or partitioned and never learn the outcome, so resend the request to another
                 # node.
                 self.endpoints.move_on_from(link.endpoint)
-            if in_doubt or not request.operation_id:
+            if in_doubt or request.proposal:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
                 return
         elif answer.code == "NOT_LEADER":
@@ -341,6 +341,8 @@ class Engine:
         if self.closed:
             return
         now = self._now()
+        # Dropping a silent link ends its proposals. The search for a successor goes on, for their callers' next tries.
+        pending = bool(self._table)
         if now >= self._link_check_at_ns:
             self._link_check_at_ns = now + int(self.options.sweep_s * _S)
             self.search.sweep_links(self.options.sweep_s)
@@ -348,7 +350,7 @@ class Engine:
             for request in self._table.values():
                 request.sweeps += 1
                 late = late or (request.link is not None and request.sweeps >= LATE_SWEEPS)
-            self.search.sweep_requests(pending=bool(self._table), late=late)
+            self.search.sweep_requests(pending=pending, late=late)
             self._give_up_if_unreachable(now)
         next_at = self._link_check_at_ns
         for request in list(self._table.values()):
@@ -360,7 +362,7 @@ class Engine:
                 next_at = request.deadline_ns
         # While there is no leader the queue is never sent, so expired requests must be removed from it here.
         self._waiting = [request for request in self._waiting if not request.future.done()]
-        if self._table or self.search.awaits_answers:
+        if self._table or self.search.awaits_answers or self.search.silence.silent:
             self._sweep_alarm.set(next_at)
         else:
             self.search.silence.stop()

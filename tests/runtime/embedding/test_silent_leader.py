@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from fencepost import OutcomeUnknown
+from fencepost import OutcomeUnknown, Retention
+from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.testing import Cluster, simulate
 
 from .disk.support import pass_time
@@ -78,6 +79,22 @@ def test_proposal_without_an_id_is_not_resent_and_does_not_hold_up_the_next():
             with pytest.raises(OutcomeUnknown):
                 await caught
             assert cluster.machines[await cluster.leader()].values == {"a": 2}
+            resume()
+
+    simulate(run())
+
+
+def test_a_successors_refusal_does_not_hide_the_unknown_outcome_of_the_first_try():
+    async def run():
+        async with Cluster(3, machine=Counters, election_timeout_s=0.4, retention=Retention(ids=1)) as cluster:
+            leader, caller = await leader_and_caller(cluster)
+            old, *newer = (new_operation_id(10**18 + second * 10**9) for second in range(3))
+            for each in newer:
+                await caller.propose(Add("a", 1), id=each)
+            resume = silence(cluster, leader)
+            with pytest.raises(OutcomeUnknown) as raised:
+                await caller.propose(Add("a", 1), id=old)
+            assert raised.value.__cause__.code == "OPERATION_ID_EXPIRED"
             resume()
 
     simulate(run())
