@@ -11,8 +11,11 @@ from typing import Any
 import pytest
 import uvloop
 
+from fencepost import Outbox
 from fencepost.base.errors import ResourceUnavailable
-from fencepost.outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
+from fencepost.outbox.dispatch.calls.runtime import EffectsRuntime, GuardedRuntime, LoopRuntime
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.testing import Cluster
 
 
 class Endings:
@@ -187,3 +190,38 @@ async def test_work_does_not_inherit_the_context_of_the_code_that_woke_the_node(
     runtime.run(work, endings.done)
     await endings.wait(1)
     assert endings.heard[0][0] == "en"
+
+
+async def test_work_on_the_nodes_loop_ends_before_the_resources_are_closed():
+    endings, ended_before = Endings(), []
+
+    async def last():
+        ended_before.extend(type(error) for _, error in endings.heard)
+
+    runtime = GuardedRuntime(LoopRuntime(asyncio.get_running_loop(), last=last), lambda done: done)
+    runtime.run(asyncio.Event().wait, endings.done, only_waits=True)
+    await runtime.close()
+    assert ended_before == [asyncio.CancelledError]
+
+
+@pytest.mark.parametrize("traced", [False, True])
+async def test_only_untraced_sqlite_batches_are_awaited_on_the_nodes_loop(traced, tmp_path, monkeypatch):
+    outbox, loops, execute = Outbox(), [], SqliteResource.execute
+    outbox.sqlite("ledger", tmp_path / "ledger.db", effects={"credit": "SELECT 1"})
+    outbox.handlers("provider", guarantee="keyed")
+    credit = outbox.declare("credit", resource="ledger", payload=dict)
+
+    @outbox.effect(resource="provider")
+    async def pay(context, payload: dict) -> None:
+        loops.append(asyncio.get_running_loop())
+
+    async def watched(*arguments):
+        loops.append(asyncio.get_running_loop())
+        return await execute(*arguments)
+
+    monkeypatch.setattr(SqliteResource, "execute", watched)
+    monkeypatch.setattr("fencepost.outbox.dispatch.dispatcher.has_opentelemetry", lambda: traced)
+    async with Cluster(1, outbox=lambda: outbox):
+        for effect in (credit, pay):
+            await (await outbox.submit(effect, {})).result()
+    assert [each is asyncio.get_running_loop() for each in loops] == [not traced, False]

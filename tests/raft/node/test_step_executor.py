@@ -32,7 +32,7 @@ from fencepost.raft.core.log import RaftLog
 from fencepost.raft.core.messages import InstallSnapshot, Message, TimeoutNow
 from fencepost.raft.core.step import NEVER, Raft
 from fencepost.raft.node.apply.machines import Applier
-from fencepost.raft.node.loop import RaftLoop
+from fencepost.raft.node.loop import UNOBSERVED_NS, RaftLoop
 from fencepost.raft.node.snapshots import SnapshotKeeper
 
 from ...outbox.service.requests_helpers import Sink
@@ -73,6 +73,7 @@ class Witness:
 
     def __init__(self) -> None:
         self.seen: list[str] = []
+        self.turns = 0
         self.agenda = Agenda()
         self.loop = SimLoop(self.agenda, SimClock(self.agenda))
 
@@ -137,7 +138,8 @@ class Witness:
     def transfer_ended(self, transfer: TransferEnded) -> None:
         self.seen.append("transfer ended")
 
-    def before_turn_ends(self, now: int) -> None: ...
+    def before_turn_ends(self, now: int) -> None:
+        self.turns += 1
 
     def stopped(self) -> None:
         self.seen.append("stopped")
@@ -234,3 +236,24 @@ def test_entries_on_disk_are_not_skipped_without_a_reader() -> None:
         witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert isinstance(loop.failed.result(), AssertionError)
         assert witness.seen == ["stopped"]
+
+
+@pytest.mark.parametrize("cause", ["none", "applied", "restored", "notified", "woken", "time", "idle"])
+def test_observers_miss_a_turn_only_if_it_merely_replicates(cause):
+    news = {
+        "applied": Actions(apply_to=6),
+        "restored": Actions(restore=RECEIVED),
+        "notified": Actions(configuration=MEMBERS),
+    }
+    with witnessing() as witness:
+        loop = witness.make(Actions(configuration=MEMBERS), news.get(cause, Actions()))
+        loop.applier.last_applied = {"restored": 3, "idle": 7}.get(cause, 5)
+        witness.turn(loop)
+        if cause == "time":
+            witness.agenda.run_to(witness.agenda.now_ns + UNOBSERVED_NS)
+        loop.receive("n2", TimeoutNow(2))
+        if cause == "woken":
+            loop.wake()
+        witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
+        assert not loop.failed.done()
+    assert (len(loop.raft.taken), witness.turns) == (2, 1 if cause == "none" else 2)
