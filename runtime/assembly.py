@@ -217,7 +217,6 @@ class WiredNode:
         if versioned is not None:
             versions = self.versions = MachineVersions(loop, versioned, directory, self.transport, self.levels)
             self.service.admits_proposal = lambda data: guard.admits(data) and versions.admits(data)
-            self.service.admits_all_proposals = lambda: guard.admits_all() and versions.admits_all()
         if ports.machine is not None:
             loop.peer_stalled = stalls.heard
             loop.observe(stalls)

@@ -101,10 +101,6 @@ class MachineVersions(LoopObserver):
         catching_up = loop.applier.last_applied < loop.raft.term_start_index  # The level is not known before that.
         return (catching_up or self._level_allows()) and self._common_version() > self.version
 
-    def admits_all(self) -> bool:
-        """Whether :meth:`admits` would now return True for any proposal."""
-        return not self._peers.lacking_kinds and not self.is_rising()
-
     def admits(self, proposal: bytes) -> bool:
         """Whether to propose this now. Raises :class:`CommandInvalid` if a connected member lacks its kind."""
         if self._loop.raft.role is not Role.LEADER:

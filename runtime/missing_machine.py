@@ -11,7 +11,7 @@ from itertools import chain
 
 from ..api.cluster import TransferLeader
 from ..api.handlers.transfer import TransferCalls
-from ..base.errors import FencepostError, NotLeader, StateMachineMissing
+from ..base.errors import NotLeader, StateMachineMissing
 from ..raft.core.entry import Entry
 from ..raft.core.events import Role
 from ..raft.core.quorum import VoteResult, vote_result
@@ -59,14 +59,6 @@ class ProposalGuard:
         self._handing_over = False
         self.require_level: Callable[[], None] = lambda: None
         """Raises as ``FeatureLevels.require`` if this node's machine needs a higher feature level."""
-
-    def admits_all(self) -> bool:
-        """Whether :meth:`admits` would now return True for any proposal."""
-        try:
-            self.require_level()
-        except FencepostError:
-            return False
-        return self._has_machine and all(self._peers.values())
 
     def admits(self, data: bytes) -> bool:
         """Whether to propose ``data`` here, and not at the next leader. Raises :class:`StateMachineMissing`."""

@@ -78,8 +78,6 @@ class ClientService(ClientAnswers):
         """
         self.admits_proposal: Callable[[bytes], bool] = lambda data: True
         """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
-        self.admits_all_proposals: Callable[[], bool] = lambda: False
-        """Whether ``admits_proposal`` would now return True for any proposal. It is asked once for a frame."""
         self.demands_of: Callable[[list[bytes]], Sequence[Demand]] = lambda proposals: ()
         """What each of these proposals is expected to enqueue; empty if the machine has never enqueued anything."""
         self.halt: Callable[[], Cause | None] = lambda: None
@@ -244,7 +242,6 @@ class ClientService(ClientAnswers):
         keys: list[Key] = []
         data: list[bytes] = []
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
-        admits_all = self.admits_all_proposals()
         for request_id, body in requests:
             if len(body) > PAYLOAD_BYTES_MAX:
                 error = CommandInvalid(f"entry of {len(body)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
@@ -255,7 +252,7 @@ class ClientService(ClientAnswers):
                 try:
                     if check is not None:
                         body = check(body)
-                    admitted = admits_all or self.admits_proposal(body)
+                    admitted = self.admits_proposal(body)
                 except Exception as failure:
                     self._refuse(connection, request_id, request_failure("propose", failure))
                     continue

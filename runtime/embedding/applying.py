@@ -47,7 +47,6 @@ RESULT_BYTES_MAX = 1 << 20
 """The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
 WARN_EVERY_NS = 60 * SECOND
 """The least cluster time between two warnings about dropped fields."""
-_NEVER = 1 << 64
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
 _SKIPPED = "listed in skip_entries"
@@ -83,8 +82,8 @@ class ProposalApplier(Generic[C, R]):
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
         self._skipped = frozenset(skipped)
-        self._warn_at_ns = 0 if fields_of(commands) else _NEVER
-        """The cluster time from which commands are checked for dropped fields."""
+        self._warn_at_ns = 0
+        self._has_fields = fields_of(commands) is not None
         self._tracked_from = 0
         """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
         self._unapplied: list[int] = []
@@ -207,7 +206,8 @@ class ProposalApplier(Generic[C, R]):
     def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
         try:
             command = self.commands.decode(envelope.command)
-            if entry.time_ns >= self._warn_at_ns and (lost := dropped_fields(self.commands, envelope.command, command)):
+            may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
+            if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
                 _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
             if self._takes_context:

@@ -274,7 +274,7 @@ class Node(Generic[C, R]):
         running = self._running
         if self._machine is None:
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
-        operation_id = "" if id is None else check_id(id)
+        operation_id = check_id(id)
         data = checked(self._commands, command, "command")
         entry = encode_envelope(Envelope(operation_id, self._retention if operation_id else None, data))
         fields = fields_of(self._commands)
