@@ -18,9 +18,11 @@ from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.outbox.state.codec import decode_submission
+from fencepost.raft.node.apply.cluster import INSTANCES_LEVEL
 from fencepost.runtime.config.cluster_files import client_address, node_tables
 from fencepost.runtime.config.extensions import Extensions
 from fencepost.runtime.config.file import load
+from fencepost.runtime.instances import InstanceRecorder
 from fencepost.runtime.node import Server
 
 from ..in_process import start
@@ -161,6 +163,13 @@ class Cluster:
         def last() -> int:
             return max(loop.raft.log.last_index for loop in loops)
 
+        def will_record(loop: Any) -> bool:
+            """A leader appends a new member's instance id by itself, up to a heartbeat after it has met the member."""
+            [recorder] = [each for each in loop.executor.observers if isinstance(each, InstanceRecorder)]
+            records = loop.leads_in(loop.raft.current_term) and loop.applier.cluster.level >= INSTANCES_LEVEL
+            return records and recorder.unrecorded() is not None
+
+        self.until(lambda: not any(map(will_record, loops)), "the members are recorded")
         self.until(lambda: all(loop.applier.last_applied == last() for loop in loops), "all is applied")
         return last()
 
