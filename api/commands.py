@@ -40,6 +40,8 @@ class CommandSummary(Struct, kw_only=True):
     """When its cancellation was requested. The request stays in every state, until a redrive overrides it."""
     follows: str | None = None
     """If the command is a follow-up, the id of the command whose outcome it reports."""
+    discardable: bool = False
+    """Whether it is a dead letter, or a follow-up whose failure waits for an operator. Nodes before 0.6.0 say false."""
 
     @property
     def value(self) -> Any:
@@ -227,7 +229,7 @@ class RedriveCommand(CommandRequest):
 
 @change("command.discard", idempotent=False)
 class DiscardCommand(CommandRequest):
-    """Discard a dead letter permanently."""
+    """Discard a dead letter or a failed follow-up permanently."""
 
 
 @change("command.resolve", idempotent=False)

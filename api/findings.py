@@ -1,11 +1,23 @@
-"""The findings in a node's status, whatever the node's version."""
+"""The findings in the statuses of nodes, whatever their versions."""
 
 from __future__ import annotations
 
-from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
-from ..outbox.health.findings import assess
+import time
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from ..base.settings import format_duration
+from ..base.units import SECOND
+from ..outbox.health.facts import Facts, NodeFacts, ResourceFacts, SourceFacts
+from ..outbox.health.findings import assess, by_severity
+from ..outbox.health.nodes import EXPIRY_S, SEEN_BY_OTHERS, of_reports
 from ..outbox.status import Finding, HealthState, Severity
-from .status import Status
+from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Status, Timing, Tls, retention_text
+
+PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
+"""These keep a node's report to its peers small."""
+_NEEDS_A_PERSON = ("node", Severity.ATTENTION)
 
 
 def findings_of(status: Status) -> list[Finding]:
@@ -34,3 +46,95 @@ def findings_of(status: Status) -> list[Finding]:
 def halts_of(status: Status) -> list[Finding]:
     """The findings for which the cluster has halted. Every resource and source repeats one as its error."""
     return [each for each in status.findings or () if (each.cause, each.severity) == ("disagreement", Severity.FAILING)]
+
+
+def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:
+    """The findings of the best informed node, completed by what the other statuses say of their own nodes.
+
+    That node has no report from a node of an earlier release, or from one that it cannot reach.
+    """
+    best = best_informed(nodes)
+    known, seen = findings_of(best), list(of_reports([_facts_in(each) for each in nodes], best.clock))
+    # Only the nodes know for how long a condition has lasted.
+    lasting = {(each.name, each.cause) for each in known if (each.subject, each.severity) == _NEEDS_A_PERSON}
+    seen = [replace(each, severity=Severity.ATTENTION) if (each.name, each.cause) in lasting else each for each in seen]
+    # A status is more recent than a report.
+    is_complete = {each.node_id for each in nodes} >= {*best.voters, *best.outgoing, *best.learners}
+    renewed = {(each.name, each.cause) for each in seen}
+    kept = [
+        each
+        for each in known
+        if each.subject != "node"
+        or each.cause in SEEN_BY_OTHERS
+        or not (is_complete or (each.name, each.cause) in renewed)
+    ]
+    return by_severity([*kept, *seen])
+
+
+def best_informed(nodes: Sequence[Status]) -> Status:
+    """The status of the node with the highest term. Ties go to the leader, then to the longest log."""
+    return max(of_one_history(nodes) or nodes, key=lambda each: (each.term, each.role == "leader", each.last_index))
+
+
+def of_one_history(nodes: Sequence[Status]) -> list[Status]:
+    """Leave out the nodes whose terms belong to another history: excluded ones, and those that a leader refuses."""
+    refused = {peer for each in nodes if each.confirmed for peer in each.history.conflicts}
+    return [each for each in nodes if not each.history.excluded and (each.confirmed or each.node_id not in refused)]
+
+
+def _facts_in(status: Status) -> NodeFacts:
+    facts = node_facts(
+        status.node_id,
+        definitions_digest=status.definitions_digest,
+        retention=status.retention_wanted,
+        timing=status.timing,
+        state_machine=status.state_machine,
+        disk=status.disk,
+        snapshot_error=status.snapshot_error,
+        state_digest=status.state_digest,
+        configuration=status.configuration,
+        tls=status.tls,
+        now_ns=time.time_ns(),
+    )
+    history = status.history
+    facts.cluster_id, facts.incarnation = status.cluster_id, str(status.incarnation)
+    facts.origin, facts.excluded, facts.conflicts = history.origin, history.excluded, history.conflicts
+    return facts
+
+
+def node_facts(
+    node_id: str,
+    *,
+    definitions_digest: str,
+    retention: RetentionWanted,
+    timing: Timing,
+    state_machine: bool | None,
+    disk: Disk,
+    snapshot_error: str,
+    state_digest: StateDigest | None,
+    configuration: ConfigurationStatus,
+    tls: Tls,
+    now_ns: int,
+) -> NodeFacts:
+    """What these parts of its status say about a node."""
+    differs_from = state_digest.differs_from if state_digest else None
+    if differs_from is None:  # An earlier release only counts the differences.
+        differs_from = ["another node"] if state_digest and state_digest.differences else []
+    reserve = "" if disk.reserve_held else ", and the reserve is used up"
+    expiries = filter(None, (tls.expires_s, tls.authority_expires_s))
+    return NodeFacts(
+        node=node_id,
+        definitions=definitions_digest,
+        retention=retention_text(retention.window_ns, retention.ended_max),
+        timing=" with heartbeats of ".join(map(format_duration, (timing.election_timeout_ns, timing.heartbeat_ns))),
+        has_machine=state_machine,
+        low_disk=f"{disk.free_bytes >> 20} MiB left on its disk{reserve}" if disk.low else "",
+        slow_disk=f"a sync of its log takes {disk.sync_ms:.0f} ms" if disk.slow else "",
+        snapshot_error=snapshot_error[:TEXT_LENGTH_MAX],
+        differs_from=differs_from,
+        problems=[each[:TEXT_LENGTH_MAX] for each in configuration.problems[:PROBLEMS_MAX]],
+        reload_error=configuration.reload_error[:TEXT_LENGTH_MAX],
+        needs_restart=configuration.needs_restart,
+        tls_warnings=tls.warnings,
+        expires_soon=any(at_s < now_ns / SECOND + EXPIRY_S for at_s in expiries),
+    )

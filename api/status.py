@@ -8,6 +8,7 @@ from typing import Any
 from msgspec import UNSET, Struct, UnsetType, field
 
 from ..base.principal import READ, Principal
+from ..base.settings import format_duration
 from ..outbox.status import Finding, Health, ResourceStatus
 from ..raft.reports import Clocks, Consistency
 from .cluster import Election
@@ -95,12 +96,17 @@ class Outbox(Struct):
 
 
 class StateDigest(Struct):
-    """The latest point at which this node compared its state with the others'."""
+    """The latest point at which this node compared its state with the others'.
+
+    `differences` counts all that it has seen since it started. `differs_from` names the members that differ now, and is
+    null for nodes before 0.6.0.
+    """
 
     index: int
     digests: dict[str, str]
     agreed_index: int
     differences: int
+    differs_from: list[str] | None = None
 
 
 class LastLeader(Struct):
@@ -111,6 +117,11 @@ class LastLeader(Struct):
 class RetentionWanted(Struct):
     window_ns: int
     ended_max: int
+
+
+def retention_text(window_ns: int, ended_max: int) -> str:
+    window = [format_duration(window_ns)] if window_ns else []
+    return " or ".join([*window, *([f"{ended_max:,} finished commands"] if ended_max else [])]) or "unlimited"
 
 
 class Timing(Struct):

@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 
 from ..api.members import Membership
 from ..api.method import to_wire
+from ..api.status import retention_text
 from ..base.errors import UnknownEntry
 from ..base.token import token_json
 from ..base.values import json_or_text
@@ -44,7 +45,7 @@ from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
 from ..runtime.embedding.envelope import decode_version
-from .output import retention_text, token_text
+from .output import token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 TYPES: dict[type, str] = {

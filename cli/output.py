@@ -34,7 +34,6 @@ from ..base.errors import (
     TransportError,
 )
 from ..base.replies import Token
-from ..base.settings import format_duration
 from ..base.values import UNPRINTABLE, dumps
 
 API_VERSION = "fencepost/v1"
@@ -301,11 +300,6 @@ def _span(ns: int) -> str:
         if seconds < limit:
             return f"{seconds / size:.0f} {unit}" if seconds >= 10 or size > 1 else f"{seconds:.1f} s"
     return f"{seconds / 86_400:.0f} d"
-
-
-def retention_text(window_ns: int, ended_max: int) -> str:
-    window = [format_duration(window_ns)] if window_ns else []
-    return " or ".join([*window, *([f"{ended_max:,} finished commands"] if ended_max else [])]) or "unlimited"
 
 
 def token_text(token: Token | Mapping[str, str] | None) -> str:

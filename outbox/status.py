@@ -14,6 +14,8 @@ from ..raft.reports import Pause
 
 STALL_AFTER_NS = 600 * SECOND
 """The default time after which due work that has not advanced is no longer healthy."""
+WARNING_SHARE = 0.75
+"""A backlog is near its limit from this share on."""
 
 
 class HealthState(StrEnum):
@@ -50,8 +52,8 @@ class Severity(StrEnum):
 class Finding(Struct, frozen=True):
     """One reason why work may not get done.
 
-    `subject` is `resource`, `source` or `cluster`, and `name` says which. `cause` is a short word for programs, such as
-    `stalled` or `dead`. `command` is the id of the command that the finding is about, if there is one.
+    `subject` is `resource`, `source`, `node` or `cluster`, and `name` says which. `cause` is a short word for programs,
+    such as `stalled` or `dead`. `command` is the id of the command that the finding is about, if there is one.
     """
 
     subject: str
@@ -146,10 +148,10 @@ class BlockedLanes(Struct):
 
 
 class BacklogStatus(Struct, kw_only=True):
-    """A resource's unfinished commands. Commands scheduled for later are counted separately, with the same limits.
+    """A resource's unfinished commands. Scheduled commands are counted separately, with the same limits.
 
-    `used` is the largest fraction of any limit that is in use. At 0.75 `warning` is set, and at 1 new commands are
-    refused as BUSY.
+    `scheduled` includes the commands behind them in their lanes. `used` is the largest fraction of any limit that is in
+    use. At 0.75 `warning` is set, and at 1 new commands are refused as BUSY.
     """
 
     commands: int

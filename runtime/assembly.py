@@ -65,6 +65,7 @@ from .loading import Loaded, load
 from .machine_versions import MachineVersions, as_versioned
 from .machines import applier_of
 from .missing_machine import ProposalGuard
+from .node_watch import NodeWatch
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
 from .sources.agreement.repairs import RepairCalls
@@ -196,6 +197,9 @@ class WiredNode:
         )
         loop.observe(self.sources)
         stalls = StallWatch(loop, self.transport, self.handover, ports.randomness)
+        nodes = NodeWatch(loop, self.transport, self._queries.own_facts)
+        loop.peer_reported = nodes.heard
+        loop.observe(nodes)
         self.health = HealthMonitor(
             loop,
             self.machine,
@@ -203,7 +207,8 @@ class WiredNode:
             self.sources,
             history=self.history.status,
             cluster_id=directory.cluster_id,
-            overbooked=self.service.admission.overbooked,
+            admission=self.service.admission,
+            nodes=nodes,
             stalled=lambda: {node: report.reason for node, report in sorted(stalls.reports().items())},
             stall_after_ns=settings.stall_after_ns,
         )
@@ -283,7 +288,7 @@ class WiredNode:
             "incarnation": self.identity.incarnation,
             "version": VERSION,
         }
-        queries = NodeQueries(
+        queries = self._queries = NodeQueries(
             loop=loop,
             machine=self.machine,
             node_id=self.identity.node_id,

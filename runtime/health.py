@@ -8,11 +8,14 @@ from msgspec.structs import astuple
 
 from ..api.status import HistoryStatus
 from ..base.logs import get_logger
+from ..base.units import SECOND
 from ..outbox.dispatch.coordinator import EffectsCoordinator
+from ..outbox.dispatch.limits import backlog_status
 from ..outbox.dispatch.progress_watch import ProgressWatch
 from ..outbox.dispatch.resource_session import ASSESS_NS
 from ..outbox.health.facts import Facts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess, without_echoes
+from ..outbox.service.admission import Admission
 from ..outbox.state.backlog import Unplaced
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.enqueued import ENQUEUED_LEVEL
@@ -21,9 +24,11 @@ from ..outbox.status import Finding, Severity
 from ..raft.core.events import RoleChange
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
+from .node_watch import NodeWatch
 from .sources.coordinator import SourceCoordinator
 
 _LOG = get_logger("fencepost.health")
+REFUSED_LATELY_NS = 60 * SECOND
 _LASTING = {
     ("cluster", "stalled"),
     ("resource", "stalled"),
@@ -46,7 +51,8 @@ class HealthMonitor(LoopObserver):
         *,
         history: Callable[[], HistoryStatus],
         cluster_id: str,
-        overbooked: Callable[[], list[str]],
+        admission: Admission,
+        nodes: NodeWatch,
         stalled: Callable[[], dict[str, str]],
         stall_after_ns: int,
     ) -> None:
@@ -56,7 +62,8 @@ class HealthMonitor(LoopObserver):
         self._sources = sources
         self._history = history
         self._stalled = stalled
-        self._overbooked = overbooked
+        self._admission = admission
+        self._nodes = nodes
         self._cluster_id = cluster_id
         self._stall_after_ns = stall_after_ns
         self.progress = ProgressWatch(loop, machine, effects, stall_after_ns)
@@ -90,15 +97,15 @@ class HealthMonitor(LoopObserver):
         applied = leads and loop.applier.last_applied >= loop.term_start_index()
         measures = applied or (leads and loop.now() >= self._elected_at + self._stall_after_ns)
         waits = self.progress.longest_waits() if measures else {}
-        resources = {name: self._resource(name) for name in sorted({*self.progress.names(), *waits})}
+        resources = {name: self._resource(name, now_ns) for name in sorted({*self.progress.names(), *waits})}
         for session in effects.sessions():
             resources[session.name].dispatch = session.facts(now_ns)
         for name, wait in waits.items():
             resources[name].longest_wait, resources[name].explanation = wait, effects.explanation(wait.command)
         messages = self._sources.records.messages()
-        sources = {name: each.facts(now_ns) for name, each in self._sources.health().items()}
+        sources = {name: each.facts(now_ns, self._stall_after_ns) for name, each in self._sources.health().items()}
         sources |= {name: SourceFacts(defined=False, counted=True) for name in messages.log.vanished if applied}
-        return Facts(
+        facts = Facts(
             now_ns=now_ns,
             stall_after_ns=self._stall_after_ns,
             cluster_id=self._cluster_id,
@@ -106,7 +113,7 @@ class HealthMonitor(LoopObserver):
             enqueued_needs_upgrade=applied
             and self._machine.level < ENQUEUED_LEVEL
             and self._machine.unplaced != Unplaced(),
-            overbooked=self._overbooked() if leads else (),
+            overbooked=self._admission.overbooked() if leads else (),
             time_error_ns=loop.cluster_time.error_ns(),
             resources=resources,
             sources=sources,
@@ -115,15 +122,22 @@ class HealthMonitor(LoopObserver):
             stalled_nodes=self._stalled(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
         )
+        self._nodes.add_to(facts)
+        return facts
 
-    def _resource(self, name: str) -> ResourceFacts:
-        counts, defined = self._machine.counts.get(name, {}), self._effects.has_resource(name)
+    def _resource(self, name: str, now_ns: int) -> ResourceFacts:
+        counts, limits = self._machine.counts.get(name, {}), self._effects.limits(name)
+        defined, refused_ns = limits is not None, self._admission.refused_ns.get(name)
         return ResourceFacts(
             defined=defined,
             pending=len(self._machine.pending.get(name, ())),
             dead=counts.get(CommandState.DEAD, 0),
             in_doubt=counts.get(CommandState.IN_DOUBT, 0),
             pause=self._loop.applier.cluster.pauses.get(name) if defined else None,
+            moved_ns=self.progress.moved_ns(name),
+            failed_follow_ups=self._machine.failed_follow_ups.get(name, {}).values(),
+            backlog_used=backlog_status(self._machine, name, limits).used if limits else 0,
+            refused_lately=refused_ns is not None and now_ns < refused_ns + REFUSED_LATELY_NS,
         )
 
     def _log(self, found: list[Finding]) -> None:

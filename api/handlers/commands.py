@@ -34,10 +34,10 @@ from ...outbox.state.command_state import CommandState
 from ...outbox.state.corrections import failing_follow_up
 from ...outbox.state.follow_ups import overtaken_by
 from ...outbox.state.machine import OutboxMachine
-from ...outbox.state.operator_requests import would_keep_cancel
+from ...outbox.state.operator_requests import may_be_discarded, would_keep_cancel
 from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
-from ...outbox.state.revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, why_final
+from ...outbox.state.revival import AMENDMENT_LEVEL, DISMISSED, REVIVAL_LEVEL, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...raft.core.entry import Entry, EntryKind
@@ -223,10 +223,13 @@ class CommandCalls:
     @serves(DiscardCommand)
     def discard(self, request: DiscardCommand, reply: Reply[Decision]) -> None:
         _, command, note = self._find(request)
-        if command.state is not CommandState.DEAD:
-            raise _wrong(command, "only a dead letter can be discarded")
-        call = self._call(request, reply, command, "discarded")
-        self._propose(call, command, Discard(command.operation_id, note), "discarded")
+        if not may_be_discarded(self.machine, command):
+            raise _wrong(command, "only a dead letter can be discarded, or a failed follow-up that health reports")
+        call, entry = self._call(request, reply, command, "discarded"), Discard(command.operation_id, note)
+        if command.state is CommandState.DEAD:
+            self._propose(call, command, entry, "discarded")
+        else:
+            self._amend(call, command, entry, _dismissed)
 
     @serves(ResolveCommand)
     def resolve(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
@@ -369,6 +372,12 @@ def _cancel_kept(command: CommandRecord) -> Decision:
     if command.state not in AT_REST and command.cancel_ns:
         return _body(command, "requested")
     raise _too_late(command)
+
+
+def _dismissed(command: CommandRecord) -> Decision:
+    if not command.error.endswith(DISMISSED):
+        raise _wrong(command, "it was not discarded")
+    return _body(command, "discarded")
 
 
 def _too_late(command: CommandRecord) -> WrongState:

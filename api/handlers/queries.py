@@ -13,11 +13,13 @@ from ...base.errors import NotFound, NotLeader
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
+from ...outbox.health.facts import NodeFacts
 from ...outbox.state.codec import NEVER_NS
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by
 from ...outbox.state.listing import Filter, scan
 from ...outbox.state.machine import OutboxMachine
+from ...outbox.state.operator_requests import may_be_discarded
 from ...outbox.state.receipt import enqueuing_entry, was_invalid
 from ...outbox.state.record import TERMINAL, CommandRecord
 from ...outbox.state.revival import may_be_revived
@@ -41,6 +43,7 @@ from ..commands import (
     ListCommands,
     Transition,
 )
+from ..findings import node_facts
 from ..members import ListMembers, Member, MemberList, Membership
 from ..method import serves
 
@@ -156,6 +159,21 @@ class NodeQueries:
             pid=os.getpid(),
         )
 
+    def own_facts(self) -> NodeFacts:
+        return node_facts(
+            self.node_id,
+            definitions_digest=self.definitions_digest(),
+            retention=self.retention_wanted,
+            timing=self.timing,
+            state_machine=self.state_machine,
+            disk=self.disk(),
+            snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,
+            state_digest=self._state_digest(),
+            configuration=self.configuration(),
+            tls=self.tls(),
+            now_ns=self.now_ns(),
+        )
+
     @serves(ListMembers)
     def member_list(self, request: ListMembers) -> MemberList:
         raft = self.loop.raft
@@ -199,12 +217,12 @@ class NodeQueries:
 
     def _state_digest(self) -> api.StateDigest | None:
         """The latest digest, or None if states are not compared."""
-        if self.loop.divergence is None:
+        if (watch := self.loop.divergence) is None:
             return None
-        ledger = self.loop.divergence.ledger
+        ledger = watch.ledger
         index, digests = ledger.newest or (0, {})
         shown = {str(kind): digest.hex() for kind, digest in digests.items()}
-        return api.StateDigest(index, shown, ledger.agreed_index, ledger.differences)
+        return api.StateDigest(index, shown, ledger.agreed_index, ledger.differences, watch.differs_from())
 
     def _last_leader(self) -> api.LastLeader | None:
         """The previous leader, while there is no current one."""
@@ -285,6 +303,7 @@ class NodeQueries:
             scheduled=self._is_scheduled(command),
             cancel_asked_ns=command.cancel_ns or None,
             follows=origin_of(command),
+            discardable=may_be_discarded(self.machine, command),
         )
 
     def _is_scheduled(self, command: CommandRecord) -> bool:

@@ -22,6 +22,7 @@ from ...raft.core.messages import (
     ClockQuery,
     ClockReading,
     Message,
+    NodeReport,
     Stalled,
     StateDigest,
 )
@@ -310,7 +311,7 @@ class Properties(Observer):
         if kind is AppendEntries:
             if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]  # kind is the message's type.
                 return
-        elif kind in (StateDigest, Stalled, ClockQuery, ClockReading):
+        elif kind in (StateDigest, Stalled, NodeReport, ClockQuery, ClockReading):
             return  # These messages say nothing about the sender's term or log.
         elif (
             kind is AppendEntriesResponse

@@ -114,6 +114,7 @@ class SimNode(WiredNode):
             peers={name: peer_address(name) for name in world.first_members if name != self.name},
             retention=world.retention,
             segment_bytes=world.disk_settings.segment_bytes,
+            stall_after_ns=world.stall_after_ns,
             initial_level=world.level,
         )
         super().__init__(ports, settings)

@@ -18,6 +18,7 @@ from ...base.token import FencingToken
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.state.codec import Command, Retention
 from ...outbox.state.on_end import MACHINE, OnEndByEffect
+from ...outbox.status import STALL_AFTER_NS
 from ...raft.core.configuration import Change, Configuration
 from ...raft.core.events import Role, RoleChange, Transition
 from ...raft.core.level import SUPPORTED_LEVEL
@@ -71,7 +72,9 @@ class World:
         application: Callable[[], Registers] = Registers,
         source: bool = False,
         keep_rows: bool = False,
+        stall_after_ns: int = STALL_AFTER_NS,
     ) -> None:
+        self.stall_after_ns = stall_after_ns
         self.application = application
         """Makes a node's state machine for plain proposals."""
         self.on_disk = application is DiskModel

@@ -39,11 +39,20 @@ def unread_reason(source: str) -> str:
 
 
 def oldest_due(state: OutboxState, resource: str, now_ns: int) -> CommandRecord | None:
-    """The first unfinished command that is due. The scan passes only scheduled ones, which ``max_pending`` bounds."""
-    pending = state.pending.get(resource)
-    if not pending or state.backlogs[resource].not_yet_due(now_ns)[0] == len(pending):
+    """The first unfinished command that is due, and is not behind one that is scheduled for later.
+
+    The scan passes only the others, which ``max_pending`` bounds.
+    """
+    pending, backlog = state.pending.get(resource), state.backlogs.get(resource)
+    if not pending or not backlog or backlog.not_yet_due(now_ns)[0] + backlog.behind == len(pending):
         return None
-    return next((each for each in pending.values() if each.not_before_ns <= now_ns), None)
+    later: set[str] = set()
+    for command in pending.values():
+        if command.not_before_ns > now_ns:
+            later.add(command.lane)
+        elif not command.lane or command.lane not in later:
+            return command
+    return None
 
 
 def pause_warnings(pending: Iterable[CommandRecord], horizon_ns: int, now_ns: int) -> list[str]:

@@ -4,34 +4,37 @@ from __future__ import annotations
 
 from ...base.logs import get_logger
 from ..state.backlog import Backlog
-from ..state.backlog_limits import Limits
+from ..state.backlog_limits import LIMITS_IN_ALL, Limits
 from ..state.state import OutboxState
-from ..status import BacklogStatus
+from ..status import WARNING_SHARE, BacklogStatus
 
 _LOG = get_logger("fencepost.effects")
 
-WARNING_SHARE = 0.75
 CLEARED_SHARE = 0.5
 """A backlog warning is cleared only when the backlog falls below this share of its limit, so that it does not flap."""
 
 
 def backlog_status(state: OutboxState, name: str, limits: Limits) -> BacklogStatus:
     backlog = state.backlogs.get(name) or Backlog()
-    commands = len(state.pending.get(name, ())) - backlog.scheduled
+    commands, later = len(state.pending.get(name, ())), backlog.scheduled + backlog.behind
     used = max(
-        max(commands, backlog.scheduled) / limits.commands,
-        max(backlog.payload_bytes, backlog.scheduled_bytes) / limits.payload_bytes,
+        _share(commands - later, backlog.scheduled, backlog.behind, limits.commands),
+        _share(backlog.payload_bytes, backlog.scheduled_bytes, backlog.behind_bytes, limits.payload_bytes),
     )
     return BacklogStatus(
-        commands=commands,
+        commands=commands - later,
         payload_bytes=backlog.payload_bytes,
-        scheduled=backlog.scheduled,
-        scheduled_bytes=backlog.scheduled_bytes,
+        scheduled=later,
+        scheduled_bytes=backlog.scheduled_bytes + backlog.behind_bytes,
         max_commands=limits.commands,
         max_bytes=limits.payload_bytes,
         used=used,
         warning=used >= WARNING_SHARE,
     )
+
+
+def _share(due: int, scheduled: int, behind: int, limit: int) -> float:
+    return max(due, scheduled, behind, (due + scheduled + behind) / LIMITS_IN_ALL) / limit
 
 
 class BacklogWatch:

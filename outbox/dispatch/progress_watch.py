@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from itertools import islice
-from typing import Any
 
 from ...base.units import SECOND
-from ...raft.core.entry import Entry, EntryKind, Snapshot
-from ...raft.node.apply.cluster import SetPause, decode_change
+from ...raft.core.entry import Snapshot
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..health.facts import Waiting
-from ..health.progress import ENDINGS_KEPT, LONG_HISTORY, Progress, WaitSearch
+from ..health.progress import ENDINGS_KEPT, Progress, WaitSearch
 from ..state.changes import Changes
 from ..state.follow_ups import find_command
 from ..state.machine import OutboxMachine
@@ -38,7 +36,6 @@ class ProgressWatch(LoopObserver):
         self._stall_after_ns = stall_after_ns
         self._progress: defaultdict[str, Progress] = defaultdict(lambda: Progress(stall_after_ns))
         self._snapshot_ns = loop.raft.snapshot.last_time_ns if loop.raft.snapshot else 0
-        self._cluster_changes = 0
         self._found: dict[str, WaitSearch] = {}
         self._search: Scan | None = None
         self._search_at = 0
@@ -47,28 +44,12 @@ class ProgressWatch(LoopObserver):
         self._recall_endings()
 
     def commands_changed(self, changes: Changes) -> None:
-        for _, commands in changes.changed:
-            for command in commands:
-                if len(command.rows) > LONG_HISTORY:
-                    self._progress[command.resource].keep_run(command)
-            if changes.settled:
-                name = commands[0].resource
-                self._progress[name].record(commands, self._machine.pending[name].values())
-
-    def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        if self._cluster_changes == self._loop.applier.cluster.changes:
-            return
-        self._cluster_changes = self._loop.applier.cluster.changes
-        for entry, had_effect in zip(entries, results, strict=True):
-            if entry.kind == EntryKind.CLUSTER and had_effect:
-                match decode_change(entry):
-                    case SetPause(resource, False):
-                        self._progress[resource].resumed_ns = entry.time_ns
+        for _, commands in changes.changed if changes.settled else ():
+            name = commands[0].resource
+            self._progress[name].record(commands, self._machine.pending[name].values())
 
     def restored(self, snapshot: Snapshot) -> None:
         self._snapshot_ns, self._found, self._search = snapshot.last_time_ns, {}, None
-        for progress in self._progress.values():
-            progress.runs.clear()
         self._recall_endings()
 
     def _recall_endings(self) -> None:
@@ -86,11 +67,17 @@ class ProgressWatch(LoopObserver):
             self._loop.soon(self._loop.wake)
 
     def names(self) -> list[str]:
-        """The defined resources, and the other names that have unfinished commands or dead letters."""
-        defined, dead = self._effects.managed, self._machine.dead
-        others = (name for name, each in self._machine.pending.items() if (each or dead[name]) and name not in defined)
+        """The defined resources, and the other names whose commands are unfinished or wait for an operator."""
+        defined, dead, failed = self._effects.managed, self._machine.dead, self._machine.failed_follow_ups
+        others = (name for name, each in self._machine.pending.items() if each or dead[name] or failed[name])
+        others = (name for name in others if name not in defined)
         # Names with unfinished commands come first, because only they fail the plain check.
         return [*defined, *sorted(others, key=lambda name: not self._machine.pending[name])[:UNDEFINED_NAMES_MAX]]
+
+    def moved_ns(self, name: str) -> int:
+        """When an attempt last ended a command of the resource, or when its last pause ended."""
+        ended_ns = self._progress[name].ended_ns if name in self._progress else 0
+        return max(ended_ns, self._loop.applier.cluster.resumed_ns.get(name, 0))
 
     def longest_waits(self) -> dict[str, Waiting]:
         """By resource, the command that has not advanced for longest. Young commands may be left out.
@@ -104,7 +91,7 @@ class ProgressWatch(LoopObserver):
         waits = {}
         for name, search in self._found.items():
             if search.longest and (command := search.longest.command).state not in AT_REST:
-                waits[name] = Waiting(command, search.since_ns(command, now_ns))
+                waits[name] = Waiting(command, self._new_search(name).since_ns(command, now_ns))
         # A follow-up is among no resource's commands until the leader has given it a log index.
         first = next(iter(machine.follow_ups.values()), None)
         if first and first.time_ns <= now_ns - self._stall_after_ns and (queued := find_command(machine, first.id)):
@@ -118,13 +105,23 @@ class ProgressWatch(LoopObserver):
             oldest = next(iter(pending.values()), None)
             if oldest is None or oldest.submitted_ns > self._effects.now_ns() - self._stall_after_ns:
                 continue
-            managed = self._effects.managed.get(name)
-            interval_ns = managed.definition.dispatch.interval_ns if managed else 0
-            search = WaitSearch(self._progress[name], interval_ns=interval_ns, snapshot_ns=self._snapshot_ns, term=term)
-            found[name] = search
+            search = found[name] = self._new_search(name)
             for part in in_slices(pending.values()):
                 search.visit(part, self._effects.now_ns())
                 visited += len(part)
                 yield len(part)
         self._found, self.searched_term = found, term
         self._search_at = self._loop.now() + visited * REST_PER_COMMAND_NS
+
+    def _new_search(self, name: str) -> WaitSearch:
+        managed, tenure = self._effects.managed.get(name), self._effects.acting
+        session = tenure.session(name) if tenure else None
+        return WaitSearch(
+            progress=self._progress[name],
+            runs=self._machine.runs,
+            term=self._loop.raft.current_term,
+            resumed_ns=self._loop.applier.cluster.resumed_ns.get(name, 0),
+            interval_ns=managed.definition.dispatch.interval_ns if managed else 0,
+            limited_ns=session.dispatcher.rate.began_ns if session else self._effects.now_ns(),
+            snapshot_ns=self._snapshot_ns,
+        )

@@ -225,11 +225,12 @@ class ResourceSession:
 
     def facts(self, now_ns: int) -> DispatchFacts:
         context, queue, breakers = self._context, self.dispatcher.queue, self.dispatcher.breakers
-        pending = context.machine.pending.get(self.name)
+        pending, backlog = context.machine.pending.get(self.name), context.machine.backlogs.get(self.name)
         return DispatchFacts(
             calls=self.dispatcher.health.facts(now_ns),
-            due=len(pending) - context.machine.backlogs[self.name].not_yet_due(now_ns)[0] if pending else 0,
+            due=len(pending) - backlog.behind - backlog.not_yet_due(now_ns)[0] if pending and backlog else 0,
             in_flight=self.dispatcher.in_flight,
+            interval_ns=self._managed.definition.dispatch.interval_ns,
             activation=self.state.value,
             inactive_ns=0 if self._inactive_since is None else context.clock.monotonic_ns() - self._inactive_since,
             unreachable=bool(self.last_error) and not self._is_active(),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ...raft.reports import Pause
+from msgspec import Struct
+
+from ...raft.reports import Clocks, Pause
 from ..state.record import CommandRecord
 from ..status import STALL_AFTER_NS, Cause
 
@@ -26,6 +28,8 @@ class Hold(NamedTuple):
     """The resource that lacks room: that of the rows, or that of their follow-ups."""
     relayed_ns: int
     """When the relay last took a row of their resource, or else when it started."""
+    since_ns: int
+    """Since when the relay has left rows in the table because of the resource ``full``."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -50,6 +54,8 @@ class DispatchFacts:
     calls: CallFacts
     due: int
     in_flight: int
+    interval_ns: int
+    """The rate limit's time between attempts."""
     activation: str
     inactive_ns: int
     unreachable: bool
@@ -82,6 +88,14 @@ class ResourceFacts:
     longest_wait: Waiting | None = None
     explanation: str = ""
     """What the command of ``longest_wait`` is waiting for."""
+    moved_ns: int = 0
+    """When an attempt last ended one of its commands, or when its last pause ended."""
+    failed_follow_ups: Collection[CommandRecord] = ()
+    """The follow-ups that have failed, and that no operator has redriven or discarded."""
+    backlog_used: float = 0.0
+    """The largest share of any of its limits that is in use."""
+    refused_lately: bool = False
+    """Whether a submission or a proposal, as opposed to a source's row, was recently refused at one of its limits."""
     hung: str = ""
     """In a worker: says so if handlers that have timed out occupy all threads."""
 
@@ -93,8 +107,12 @@ class SourceFacts:
     defined: bool = True
     counted: bool = True
     """Whether this leader has counted the table's rows."""
+    uncounted: str = ""
+    """Why the rows cannot be counted, although the table can be read."""
     failure: Cause | None = None
     holding: Sequence[Hold] = ()
+    postponing: Collection[str] = ()
+    """The resources for which more rows wait in the table, which are not due yet."""
     refused: int = 0
     first_refused: tuple[int, str] | None = None
     """The id and the error of the oldest refused row."""
@@ -107,6 +125,41 @@ class SourceFacts:
     keep_rows: bool = False
     lacks_only_endings: bool = False
     """Whether the source keeps its rows, but not how commands have ended."""
+
+
+class NodeFacts(Struct, kw_only=True, omit_defaults=True):
+    """What a node says of itself. Nodes send this to each other as a map, so the field names are part of the format."""
+
+    node: str
+    definitions: str = ""
+    retention: str = ""
+    timing: str = ""
+    has_machine: bool | None = None
+    low_disk: str = ""
+    slow_disk: str = ""
+    snapshot_error: str = ""
+    differs_from: Sequence[str] = ()
+    """The members whose latest state digest is not this node's."""
+    problems: Sequence[str] = ()
+    reload_error: str = ""
+    needs_restart: Sequence[str] = ()
+    tls_warnings: Sequence[str] = ()
+    expires_soon: bool = False
+    # Nodes that differ in these do not talk to each other. So only a client that asks all nodes can compare them.
+    cluster_id: str = ""
+    incarnation: str = ""
+    origin: str = ""
+    excluded: str = ""
+    conflicts: dict[str, str] = {}
+
+
+class MemberFacts(NamedTuple):
+    """What a node sees of a member."""
+
+    votes: bool
+    silent_ns: int
+    behind: int
+    """How many entries the member lacks. Only a leader knows that."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -131,3 +184,8 @@ class Facts:
     """The reason why a member applies no entries, by node."""
     history_conflicts: Mapping[str, str] = field(default_factory=dict)
     """The reason why a node's history is not the cluster's, by node."""
+    nodes: Sequence[NodeFacts] = ()
+    members: Mapping[str, MemberFacts] = field(default_factory=dict)
+    clocks: Clocks | None = None
+    lasted_ns: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    """For how long there has been a finding about a node, by node and cause."""

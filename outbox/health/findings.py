@@ -7,7 +7,7 @@ known causes only report sooner, and say more.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import partial
 
 from msgspec.structs import replace
@@ -19,8 +19,10 @@ from ...base.values import suggested
 from ..state.follow_ups import origin_of
 from ..state.loss_table import EFFECT_LOST
 from ..state.record import CommandRecord
-from ..status import Finding, Severity
+from ..state.revival import may_be_revived
+from ..status import WARNING_SHARE, Finding, Severity
 from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
+from .nodes import of_nodes
 
 DEGRADED_SHARE = 0.05
 """A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
@@ -44,8 +46,11 @@ _UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, def
 
 def assess(facts: Facts) -> list[Finding]:
     """All findings, the most severe first. Among equals, the one that explains most comes first."""
-    found = [*known_causes(facts), *_stalls(facts), *_open_decisions(facts)]
-    return sorted(found, key=lambda each: list(Severity).index(each.severity))
+    return by_severity([*known_causes(facts), *_stalls(facts), *_open_decisions(facts), *of_nodes(facts)])
+
+
+def by_severity(findings: list[Finding]) -> list[Finding]:
+    return sorted(findings, key=lambda each: list(Severity).index(each.severity))
 
 
 HALTED = "the cluster has halted"
@@ -93,8 +98,17 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
                 message = f"{count:,} {state.replace('-', ' ')}"
                 remedy = f"fencepost command list --state {state} --resource {shlex.quote(name)}"
                 yield Finding("resource", name, Severity.ATTENTION, state, message, remedy)
+        if resource.failed_follow_ups:
+            yield _failed_follow_ups(name, resource.failed_follow_ups)
+        if _refuses(name, resource, facts):
+            message = "its backlog has reached its limit, so new commands are refused"
+            remedy = "find out why its commands wait, or raise max_pending or max_pending_size"
+            yield Finding("resource", name, Severity.ATTENTION, "full", message, remedy)
     for name, source in facts.sources.items():
         found = partial(Finding, "source", name, Severity.ATTENTION)
+        if source.uncounted and not source.failure:
+            message = f"its rows cannot be counted, so refused ones would go unnoticed: {source.uncounted}"
+            yield found("uncounted", message, "let the nodes open a second connection and scan fencepost_outbox")
         if count := source.refused:
             remedy = _row_remedy(source.first_refused[1] if source.first_refused else "")
             yield found("refused-rows", f"{count:,} refused row{'s' * (count > 1)}", remedy)
@@ -102,6 +116,25 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
         for table in source.unread_tables:
             remedy = "give the source the search_path with which the application writes, or delete those rows"
             yield found("unread-table", f"rows wait in {table}, which no node reads", remedy)
+
+
+def _failed_follow_ups(name: str, commands: Collection[CommandRecord]) -> Finding:
+    first, others = next(iter(commands)), len(commands) - 1
+    more = f", and so {'have' if others > 1 else 'has'} {others:,} more" if others else ""
+    message = f"{_named(first)} has failed{more}: {first.error}".removesuffix(": ")
+    remedy = f"to dismiss it, run:  {suggested('command discard', first.operation_id)}"
+    if may_be_revived(first):
+        remedy = f"fix the cause and run:  {suggested('command redrive', first.operation_id)}; {remedy}"
+    return Finding("resource", name, Severity.ATTENTION, "failed-follow-up", message, remedy, first.operation_id)
+
+
+def _refuses(name: str, resource: ResourceFacts, facts: Facts) -> bool:
+    """A source keeps a resource full while it has a backlog. That harms nobody until somebody else is refused."""
+    if resource.backlog_used < (WARNING_SHARE if resource.refused_lately else 1) or name in facts.overbooked:
+        return False
+    sources = facts.sources.values()
+    is_fed = any(name in each.postponing or any(hold.full == name for hold in each.holding) for each in sources)
+    return resource.refused_lately or not is_fed
 
 
 def known_causes(facts: Facts) -> Iterator[Finding]:
@@ -204,7 +237,7 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
         yield found(Severity.DEGRADED, "undefined", "it is no longer defined, so no node reads its rows", remedy)
     if cause := source.failure:
         yield found(Severity.FAILING, "unavailable", cause.message, cause.remedy)
-    elif not source.counted:
+    elif not (source.counted or source.uncounted):
         yield found(Severity.NOTICE, "starting", "its rows have not been counted yet")
     if source.holding:
         stuck = next((each for each in source.holding if not _makes_room(each, facts)), None)
@@ -232,9 +265,12 @@ def _row_remedy(error: str) -> str:
 
 
 def _makes_room(hold: Hold, facts: Facts) -> bool:
-    """Rows that wait for a resource are the end of its backlog, and so are as healthy as the resource is."""
+    """Rows that wait for a resource are the end of its backlog. They may wait while it is healthy and ends commands."""
     name, resource = hold.full, facts.resources.get(hold.full)
     if resource is None or resource.dispatch is None or _stalled(resource, facts) or any(_of_resource(name, resource)):
+        return False
+    moved_ns = max(resource.moved_ns, hold.since_ns) + resource.dispatch.interval_ns
+    if moved_ns <= facts.now_ns - facts.stall_after_ns and not resource.pause:
         return False
     # A fast resource runs out of commands between two reads of the table.
     return resource.dispatch.due > resource.in_doubt or facts.now_ns < hold.relayed_ns + REFILL_NS

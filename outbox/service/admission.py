@@ -1,17 +1,22 @@
 """Refuses new commands for a resource with too many unfinished commands, since every node keeps those in memory.
 
 Only the leader makes this check, before it proposes. Nothing is replicated, so nodes may have different limits.
+
+The due commands, the scheduled ones and those behind scheduled ones each have the limits to themselves, so that work
+for later cannot keep out what could run now. A second limit on their sum bounds the memory, because a command changes
+its kind when the scheduled command ahead of it ends.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import StrEnum
 from itertools import chain
 
 from ..state.backlog import Backlog
-from ..state.backlog_limits import Limits
+from ..state.backlog_limits import LIMITS_IN_ALL, Limits
 from ..state.codec import Command
 from ..state.on_end import MACHINE
 from ..state.state import OutboxState
@@ -22,12 +27,21 @@ UNDEFINED_NAMES_MAX = 1000
 All such resources together share one set of default limits.
 """
 UNDEFINED = ""
+_EMPTY = Backlog()
 
-_Pool = tuple[str, bool]
-"""A group of commands that share a limit.
 
-It consists of a resource name (or :data:`UNDEFINED`) and whether the commands are scheduled for later.
-"""
+class _Kind(StrEnum):
+    """The kinds of command that ``Backlog`` counts, in the words of a refusal."""
+
+    DUE = "unfinished commands"
+    SCHEDULED = "scheduled commands"
+    BEHIND = "commands behind the scheduled ones"
+
+
+_KINDS = _DUE, _SCHEDULED, _BEHIND = tuple(_Kind)
+
+_Pool = tuple[str, _Kind]
+"""A group of commands that share a limit: a resource name (or :data:`UNDEFINED`), and their kind."""
 
 
 @dataclass(slots=True)
@@ -38,6 +52,8 @@ class _Room:
     payload_bytes: int
     taken: int = 0
     taken_bytes: int = 0
+    lanes: set[tuple[str, str]] = field(default_factory=set)
+    """The resources and lanes of the scheduled commands among those."""
 
 
 _Reservation = dict[_Pool, _Room]
@@ -55,6 +71,8 @@ class Admission:
         self._proposed: Counter[_Pool] = Counter()
         self._proposed_bytes: Counter[_Pool] = Counter()
         """``_proposed`` and ``_proposed_bytes`` count the commands that were admitted but are not yet applied."""
+        self._proposed_lanes: Counter[tuple[str, str]] = Counter()
+        """The resources and lanes of the scheduled commands among those."""
         self._reservations: dict[int, _Reservation] = {}
         """The capacity reserved for each frame, by the ``id()`` of the key of its last admitted request.
 
@@ -62,30 +80,42 @@ class Admission:
         """
         self.refused: Counter[str] = Counter()
         """The number of commands refused since the node started, by resource or :data:`UNDEFINED`."""
+        self.refused_ns: dict[str, int] = {}
+        """When each of those last refused a caller. A source's rows do not count, because they only wait."""
         self.demand_of_endings: Callable[[str], Demand] = lambda effect: {}
         """What the state machine enqueues when it gets a follow-up of this effect."""
         self._overbooked: set[str] = set()
 
-    def admit(self, keys: Sequence[object], commands: list[Command | None], now_ns: int) -> dict[int, str]:
+    def admit(
+        self, keys: Sequence[object], commands: list[Command | None], now_ns: int, *, rows: bool = False
+    ) -> dict[int, str]:
         """Reserve capacity for a frame's commands until :meth:`release`. Returns the reasons for refusals, by position.
 
         None in ``commands`` stands for a replay, which needs no capacity. Once a command is refused, the frame's later
-        commands in the same lane are refused too.
+        commands in the same lane are refused too. ``rows`` says that the commands come from a source.
         """
         reservation: _Reservation = {}
         refusals: dict[int, str] = {}
         stopped: dict[tuple[str, str], str] = {}
         targets: dict[tuple[str, str], str] = {}
         undefined: set[str] | None = None
-        resource, scheduled, room = None, False, _Room(0, 0)
+        resource, kind, room = None, _DUE, _Room(0, 0)
+        lanes: set[tuple[str, str]] = set()
+        may_be_behind = False
         for position, command in enumerate(commands):
             if command is None:
                 continue
-            if command.resource != resource or (command.not_before_ns > now_ns) is not scheduled:
-                resource, scheduled = command.resource, command.not_before_ns > now_ns
+            if command.resource != resource:
+                may_be_behind = bool(lanes or self._proposed_lanes or self.backlog(command.resource).scheduled_lanes)
+            own_kind = _SCHEDULED if command.not_before_ns > now_ns else _DUE
+            if may_be_behind and own_kind is _DUE:
+                is_behind = (command.resource, command.lane) in lanes or self.is_behind_scheduled(command)
+                own_kind = _BEHIND if is_behind else _DUE
+            if command.resource != resource or own_kind is not kind:
+                resource, kind = command.resource, own_kind
                 name = resource if self._limits(resource) else UNDEFINED
-                room = reservation.get((name, scheduled)) or self._room(name, scheduled)
-                reservation[name, scheduled] = room
+                room = reservation.get((name, kind)) or self._room(name, kind)
+                reservation[name, kind] = room
                 if name == UNDEFINED:
                     undefined = undefined or set(self._undefined())
                     if len(undefined) < UNDEFINED_NAMES_MAX:
@@ -99,28 +129,40 @@ class Admission:
             if not reason and room.taken < room.commands and room.taken_bytes < room.payload_bytes:
                 room.taken += 1
                 room.taken_bytes += len(command.payload)
+                if kind is _SCHEDULED and command.lane:
+                    may_be_behind = True
+                    lanes.add((resource, command.lane))
+                    room.lanes.add((resource, command.lane))
                 continue
-            refusals[position] = reason = reason or self._reason(resource, scheduled, room)
+            refusals[position] = reason = reason or self._reason(resource, kind, room)
             self.refused[name] += 1
+            if not rows:
+                self.refused_ns[self.full_target((resource, command.effect)) or name] = now_ns
             if command.lane:
                 stopped[resource, command.lane] = reason
         return self._reserve(keys, reservation, refusals)
 
-    def admit_proposals(self, keys: Sequence[object], demands: Sequence[Demand]) -> dict[int, str]:
+    def is_behind_scheduled(self, command: Command) -> bool:
+        """Whether a scheduled command would be ahead of this new one in its lane."""
+        resource, lane = command.resource, command.lane
+        return lane in self.backlog(resource).scheduled_lanes or (resource, lane) in self._proposed_lanes
+
+    def admit_proposals(self, keys: Sequence[object], demands: Sequence[Demand], now_ns: int) -> dict[int, str]:
         """As :meth:`admit`, for proposals. One passes if each resource that it feeds has any room left."""
         reservation: _Reservation = {}
         refusals: dict[int, str] = {}
         found: dict[tuple[str, str, bool], tuple[str, _Room, str]] = {}
         for key in dict.fromkeys(chain.from_iterable(demands)):
-            name, scheduled = key[0] if self._limits(key[0]) else UNDEFINED, key[2]
-            room = reservation.setdefault((name, scheduled), self._room(name, scheduled))
+            name, kind = key[0] if self._limits(key[0]) else UNDEFINED, _SCHEDULED if key[2] else _DUE
+            room = reservation.setdefault((name, kind), self._room(name, kind))
             found[key] = name, room, self._target_reason(key[:2])
         for position, demand in enumerate(demands):
             for key in demand:
                 name, room, reason = found[key]
                 if reason or room.taken >= room.commands or room.taken_bytes >= room.payload_bytes:
-                    refusals[position] = reason or self._reason(key[0], key[2], room)
+                    refusals[position] = reason or self._reason(key[0], _SCHEDULED if key[2] else _DUE, room)
                     self.refused[name] += 1
+                    self.refused_ns[self.full_target(key[:2]) or name] = now_ns
                     if key[2] and name != UNDEFINED:
                         self._overbooked.add(name)
                     break
@@ -149,17 +191,28 @@ class Admission:
             self._count(reservation, -1)
 
     def backlog(self, name: str) -> Backlog:
-        return self._state.backlogs.get(name) or Backlog()
+        return self._state.backlogs.get(name) or _EMPTY
 
     def scheduled_share(self, name: str) -> float:
         """The share of its limits that the resource's scheduled commands use."""
-        limits, (commands, payload_bytes) = self._limits(name) or Limits(), self._used(name, True)
+        return self._share(name, _SCHEDULED)
+
+    def behind_share(self, name: str) -> float:
+        """The share of its limits that the commands behind the resource's scheduled ones use."""
+        return self._share(name, _BEHIND)
+
+    def _share(self, name: str, kind: _Kind) -> float:
+        limits, (commands, payload_bytes) = self._limits(name) or Limits(), self._used(name, kind)
         return max(commands / limits.commands, payload_bytes / limits.payload_bytes)
 
     def _count(self, reservation: _Reservation, sign: int) -> None:
         for pool, room in reservation.items():
             self._proposed[pool] += sign * room.taken
             self._proposed_bytes[pool] += sign * room.taken_bytes
+            for lane in room.lanes:
+                self._proposed_lanes[lane] += sign
+                if not self._proposed_lanes[lane]:
+                    del self._proposed_lanes[lane]
 
     def full_target(self, effect: tuple[str, str]) -> str:
         """The resource that gets follow-ups of this effect and is at its backlog limit, or "" if there is none.
@@ -179,46 +232,46 @@ class Admission:
 
     def _target_reason(self, effect: tuple[str, str]) -> str:
         name = self.full_target(effect)
-        return name and f"its follow-up has no room: {self._reason(name, False, self._due_room(name))}"
+        return name and f"its follow-up has no room: {self._reason(name, _DUE, self._due_room(name))}"
 
     def _due_room(self, name: str) -> _Room:
-        return self._room(name if self._limits(name) else UNDEFINED, False)
+        return self._room(name if self._limits(name) else UNDEFINED, _DUE)
 
     def _undefined(self) -> list[str]:
         return [name for name, pending in self._state.pending.items() if pending and not self._limits(name)]
 
-    def _room(self, name: str, scheduled: bool) -> _Room:
-        commands, payload_bytes = limits = self._limits(name) or Limits()
-        due = self._used(name, False)
-        if not scheduled:
-            return _Room(commands - due[0], payload_bytes - due[1])
-        # A command that was admitted as scheduled may become due before it is appended. It then counts as unscheduled,
-        # which can push the unscheduled commands over their limit. Subtract that excess from the capacity for scheduled
-        # commands, so that the total stays bounded.
-        return _Room(
-            *(
-                limit - used - max(others - limit, 0)
-                for limit, used, others in zip(limits, self._used(name, True), due, strict=True)
-            )
+    def _room(self, name: str, kind: _Kind) -> _Room:
+        limits, own = self._limits(name) or Limits(), self._used(name, kind)
+        if kind is _DUE and name != UNDEFINED and not self.backlog(name).scheduled:
+            return _Room(limits.commands - own[0], limits.payload_bytes - own[1])  # The usual case is kept cheap.
+        due, scheduled, behind = (own if each is kind else self._used(name, each) for each in _KINDS)
+        # Scheduled commands can exceed their limit, as when it is lowered. That must not keep out the due ones.
+        commands, payload_bytes = (
+            min(limit - own[at], LIMITS_IN_ALL * limit - due[at] - behind[at] - min(scheduled[at], limit))
+            for at, limit in enumerate(limits)
         )
+        return _Room(commands, payload_bytes)
 
-    def _used(self, name: str, scheduled: bool) -> tuple[int, int]:
-        commands, payload_bytes = self._proposed[name, scheduled], self._proposed_bytes[name, scheduled]
+    def _used(self, name: str, kind: _Kind) -> tuple[int, int]:
+        commands, payload_bytes = self._proposed.get((name, kind), 0), self._proposed_bytes.get((name, kind), 0)
         for each in self._undefined() if name == UNDEFINED else (name,):
-            if backlog := self._state.backlogs.get(each):
-                commands += backlog.scheduled if scheduled else len(self._state.pending[each]) - backlog.scheduled
-                payload_bytes += backlog.scheduled_bytes if scheduled else backlog.payload_bytes
+            backlog = self.backlog(each)
+            if kind is _DUE:
+                commands += len(self._state.pending.get(each, ())) - backlog.scheduled - backlog.behind
+                payload_bytes += backlog.payload_bytes
+            else:
+                commands += backlog.scheduled if kind is _SCHEDULED else backlog.behind
+                payload_bytes += backlog.scheduled_bytes if kind is _SCHEDULED else backlog.behind_bytes
         for (each, is_scheduled), (count, size) in self._state.unplaced.commands.items():
-            if is_scheduled == scheduled and (each if self._limits(each) else UNDEFINED) == name:
+            if kind is (_SCHEDULED if is_scheduled else _DUE) and (each if self._limits(each) else UNDEFINED) == name:
                 commands, payload_bytes = commands + count, payload_bytes + size
         return commands, payload_bytes
 
-    def _reason(self, resource: str, scheduled: bool, room: _Room) -> str:
+    def _reason(self, resource: str, kind: _Kind, room: _Room) -> str:
         limits = self._limits(resource)
         if limits is None:
             return f"the leader has no resource {resource!r}, and too many commands wait for undefined resources"
         limit = f"{limits.payload_bytes:,} bytes (max_pending_size)"
         if room.taken >= room.commands:
             limit = f"{limits.commands:,} (max_pending)"
-        kind = "scheduled" if scheduled else "unfinished"
-        return f"the {kind} commands of resource {resource!r} have reached their limit of {limit}"
+        return f"the {kind} of resource {resource!r} have reached their limit of {limit}"

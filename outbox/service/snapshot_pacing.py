@@ -41,7 +41,7 @@ class SnapshotPacer(LoopObserver):
             return
         self._next_at, self._paced_for = now + SECOND // 2, machine_bytes
         commands = sum(map(len, self._state.pending.values()))
-        size = sum([each.payload_bytes + each.scheduled_bytes for each in self._state.backlogs.values()])
+        size = sum([each.all_bytes for each in self._state.backlogs.values()])
         factor = EXPANSION if commands >= UNFINISHED_MIN else 0
         growth = machine_bytes // 2 if machine_bytes >= MACHINE_BYTES_MIN else 0
         self._raft.snapshot_floor = (

@@ -168,16 +168,16 @@ class ClientService(ClientAnswers):
             # The whole frame is retried, so that lanes keep their order.
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
-            self._admit(keys, data, commands)
+            self._admit(keys, data, commands, rows=receipts is not None)
         if self._answers or len(keys) < len(requests):  # A repeat may now wait for an outcome that is held back.
             self._turn_or_flush()
 
-    def _admit(self, keys: list[Key], data: list[bytes], commands: list[Command | None]) -> None:
+    def _admit(self, keys: list[Key], data: list[bytes], commands: list[Command | None], *, rows: bool) -> None:
         if self._loop.raft.role is _LEADER:  # Only the leader checks backlog limits. Other nodes refuse all proposals.
             if halt := self.halt():
                 refusals = dict.fromkeys(range(len(keys)), f"the cluster has halted: {halt.message}")
             else:
-                refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
+                refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns(), rows=rows)
             keys, data = self._without(refusals, keys, data)
         if keys:
             self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
@@ -267,7 +267,8 @@ class ClientService(ClientAnswers):
             self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"the cluster has halted: {halt.message}")
         else:
             if self._loop.raft.role is _LEADER and any(demands := self.demands_of(data)):
-                keys, data = self._without(self.admission.admit_proposals(keys, demands), keys, data)
+                refusals = self.admission.admit_proposals(keys, demands, self._loop.cluster_time_ns())
+                keys, data = self._without(refusals, keys, data)
                 if not checked:
                     self._awaited_until = self._loop.now() + AWAITED_NS
             if keys:

@@ -5,7 +5,7 @@ They are derived from the commands, and rebuilt when a snapshot is loaded.
 
 from __future__ import annotations
 
-from bisect import bisect_right, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -26,43 +26,115 @@ def load_of(size: int) -> int:
 
 
 @dataclass(slots=True)
-class Backlog:
-    """The totals of one resource.
+class ScheduledLane:
+    """The scheduled commands of a lane, and the other commands behind them."""
 
-    A command that was not yet due when it was submitted counts as *scheduled*, even after it has become due.
+    positions: list[int] = field(default_factory=list)
+    """The lane positions of the scheduled commands, ascending."""
+    behind: list[tuple[int, int, int]] = field(default_factory=list)
+    """For each of them: the number, the payload bytes and the load of the commands between it and the next one."""
+    load: int = 0
+    """The sum of those loads."""
+
+    def add(self, at: int, commands: int, payload_bytes: int, load: int) -> None:
+        before = self.behind[at]
+        self.behind[at] = before[0] + commands, before[1] + payload_bytes, before[2] + load
+
+
+@dataclass(slots=True)
+class Backlog:
+    """The totals of one resource. Each command is of one of three kinds.
+
+    A command that was not yet due when it was submitted counts as *scheduled*, even after it has become due. Any other
+    command is *behind* while a scheduled one is ahead of it in its lane, and otherwise it is *due*.
     """
 
     payload_bytes: int = 0
-    """The payload bytes of the commands that are not scheduled."""
+    """The payload bytes of the due commands."""
     lanes: dict[str, int] = field(default_factory=dict)
-    """The load of the commands that are not scheduled, by lane. The lane "" has the commands without a lane."""
+    """The load of the due commands, by lane. The lane "" has the commands without a lane."""
     scheduled: int = 0
     scheduled_bytes: int = 0
+    behind: int = 0
+    behind_bytes: int = 0
+    scheduled_lanes: dict[str, ScheduledLane] = field(default_factory=dict)
     due_times: dict[int, list[int]] = field(default_factory=dict)
     """The sorted not-before times of the scheduled commands, by period."""
     attempted: dict[int, CommandRecord] = field(default_factory=dict)
     """The commands that are dispatched or in doubt, by index."""
 
+    @property
+    def all_bytes(self) -> int:
+        return self.payload_bytes + self.scheduled_bytes + self.behind_bytes
+
+    @classmethod
+    def of(cls, pending: Iterable[CommandRecord]) -> Backlog:
+        """The totals of these commands, which must be in the order of their lane positions."""
+        backlog = cls()
+        for command in pending:
+            backlog.count(command, 1)
+            backlog.track(command)
+        return backlog
+
     def count(self, command: CommandRecord, sign: int) -> None:
-        """Add an unfinished command to the totals, or with a ``sign`` of -1 remove it."""
-        if command.not_before_ns > command.submitted_ns:
+        """Add an unfinished command to the totals, or with a ``sign`` of -1 remove it.
+
+        A scheduled command can be added only at the end of its lane.
+        """
+        if command.not_before_ns <= command.submitted_ns:
+            self.count_unscheduled((command,), sign)
+        elif sign:
             self.scheduled += sign
             self.scheduled_bytes += sign * len(command.payload)
             self._count_time(command.not_before_ns, sign)
-        else:
-            self.count_due((command,), sign)
+            if command.lane:
+                (self._enter_lane if sign > 0 else self._leave_lane)(command.lane, command.lane_position)
 
-    def count_due(self, commands: Iterable[CommandRecord], sign: int) -> None:
+    def count_unscheduled(self, commands: Iterable[CommandRecord], sign: int) -> None:
         """:meth:`count` for commands that are known not to be scheduled."""
-        lanes, payload_bytes = self.lanes, 0
+        lanes, scheduled_lanes, payload_bytes = self.lanes, self.scheduled_lanes, 0
         for command in commands:
             lane, size = command.lane, len(command.payload)
+            if lane in scheduled_lanes and self._count_behind(scheduled_lanes[lane], command, sign):
+                continue
             payload_bytes += size
             if load := lanes.get(lane, 0) + (sign if size < COMMAND_BYTES else sign * load_of(size)):
                 lanes[lane] = load
             elif sign:
                 del lanes[lane]
         self.payload_bytes += sign * payload_bytes
+
+    def _count_behind(self, lane: ScheduledLane, command: CommandRecord, sign: int) -> bool:
+        """Returns False, and counts nothing, if the command is ahead of all scheduled commands of its lane."""
+        if ahead := bisect_left(lane.positions, command.lane_position):
+            size, load = sign * len(command.payload), sign * load_of(len(command.payload))
+            lane.add(ahead - 1, sign, size, load)
+            lane.load += load
+            self.behind += sign
+            self.behind_bytes += size
+        return ahead > 0
+
+    def _enter_lane(self, name: str, position: int) -> None:
+        lane = self.scheduled_lanes.get(name) or self.scheduled_lanes.setdefault(name, ScheduledLane())
+        lane.positions.append(position)
+        lane.behind.append((0, 0, 0))
+
+    def _leave_lane(self, name: str, position: int) -> None:
+        """The commands behind the one that leaves now wait for the previous scheduled one, or else they are due."""
+        lane = self.scheduled_lanes[name]
+        at = bisect_left(lane.positions, position)
+        del lane.positions[at]
+        commands, payload_bytes, load = lane.behind.pop(at)
+        if at:
+            lane.add(at - 1, commands, payload_bytes, load)
+        elif commands:
+            lane.load -= load
+            self.behind -= commands
+            self.behind_bytes -= payload_bytes
+            self.payload_bytes += payload_bytes
+            self.lanes[name] = self.lanes.get(name, 0) + load
+        if not lane.positions:
+            del self.scheduled_lanes[name]
 
     def _count_time(self, time_ns: int, sign: int) -> None:
         times = self.due_times.setdefault(time_ns // _PERIOD_NS, [])
@@ -82,7 +154,7 @@ class Backlog:
         return sum(map(len, later)), min((times[0] for times in later if times), default=None)
 
     def load(self, lane_max: int, total_max: int) -> int:
-        """The load of the commands that are not scheduled, up to ``total_max``. A lane adds at most ``lane_max``."""
+        """The load of the due commands, up to ``total_max``. A lane adds at most ``lane_max``."""
         if len(self.lanes) >= total_max:
             return total_max
         loads = [load if load < lane_max or not lane else lane_max for lane, load in self.lanes.items()]

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+LIMITS_IN_ALL = 2
+"""All unfinished commands of a resource together may reach this many times its limits."""
+
 
 class Limits(NamedTuple):
     """The most unfinished commands, and payload bytes, that a resource may have.
 
-    Commands scheduled for a later time are counted separately, against limits of the same size.
+    Scheduled commands are counted separately, against limits of the same size. So are the commands behind them.
     """
 
     commands: int = 200_000

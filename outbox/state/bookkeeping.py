@@ -9,7 +9,9 @@ from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .command_state import CommandState
 from .loss_table import CommandLoss
+from .on_end import is_follow_up_id
 from .record import FINAL, TERMINAL, CommandRecord, HistoryRow
+from .runs import note_run
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import command_hash_sum, counters_hash, kept_row_hash, record_hash, schedule_hash, sum_of
 
@@ -19,7 +21,9 @@ HISTORY_ROWS_MAX = 128
 FENCED = "fenced"
 """The value of ``Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
 
-_DEAD = CommandState.DEAD
+FAILED_FOLLOW_UPS_LEVEL = 6
+
+_DEAD, _FAILED = CommandState.DEAD, CommandState.FAILED
 _R = TypeVar("_R", ActivationRecord, ElectionRecord)
 
 
@@ -98,8 +102,11 @@ def _end(state: OutboxState, entry: Entry, command: CommandRecord, before: Comma
     command.finished_ns = entry.time_ns
     table = state.dead if before is _DEAD else state.pending
     del table[command.resource][command.index]
+    is_refused = command.state is _FAILED and before is not _DEAD
     if command.state is _DEAD:
         state.dead[command.resource][command.index] = command
+    elif is_refused and state.level >= FAILED_FOLLOW_UPS_LEVEL and is_follow_up_id(command.operation_id):
+        state.failed_follow_ups[command.resource][command.index] = command
     elif command.state in FINAL:
         state.ended.append(command)
 
@@ -107,6 +114,7 @@ def _end(state: OutboxState, entry: Entry, command: CommandRecord, before: Comma
 def trim_history(state: OutboxState, commands: list[CommandRecord]) -> None:
     for command in commands:
         if len(command.rows) > HISTORY_ROWS_MAX:
+            note_run(state.runs, command)
             gone = slice(1, len(command.rows) - HISTORY_ROWS_MAX + 1)
             state.hash_sum = sum_of(state.hash_sum - sum([kept_row_hash(command, row) for row in command.rows[gone]]))
             del command.rows[gone]

@@ -9,7 +9,7 @@ from typing import TypeVar
 from .backlog import Backlog, Unplaced
 from .codec import Enqueued
 from .command_state import CommandState
-from .record import FINAL, TERMINAL, CommandRecord
+from .record import AT_REST, FINAL, TERMINAL, CommandRecord
 from .state import OutboxState
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 from .transitions import ARROWS
@@ -83,15 +83,17 @@ def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iter
     if {name: list(each) for name, each in _filled(state.pending)} != dict(_filled(pending)):
         yield "pending does not agree with commands"
     for name, backlog in state.backlogs.items():
-        counted = Backlog()
-        for index in pending.get(name, ()):
-            counted.count(state.by_index[index], 1)
-            counted.track(state.by_index[index])
-        if backlog != counted:
+        if backlog != Backlog.of(state.by_index[index] for index in pending.get(name, ())):
             yield f"the backlog of {name!r} does not agree with commands"
     if dict(_filled(state.dead)) != dict(_filled(dead)):
         yield "dead does not agree with commands"
-    final = sorted([each for each in in_order if each.state in FINAL], key=lambda each: (each.finished_ns, each.index))
+    failed = [each for table in state.failed_follow_ups.values() for each in table.values()]
+    if any(each.state is not CommandState.FAILED or state.by_index.get(each.index) is not each for each in failed):
+        yield "failed_follow_ups does not agree with commands"
+    if any(index not in state.by_index or state.by_index[index].state in AT_REST for index in state.runs):
+        yield "a run has outlasted its command"
+    final = [each for each in in_order if each.state in FINAL and not state.is_failed_follow_up(each)]
+    final.sort(key=lambda each: (each.finished_ns, each.index))
     if sorted(state.ended, key=lambda each: (each.finished_ns, each.index)) != final:
         yield "ended does not agree with commands"
     if any(before.finished_ns > after.finished_ns for before, after in pairwise([*archived, *state.ended])):

@@ -167,7 +167,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             break
     for resource, commands in created.items():
         state.counts[resource][_COMMITTED] += len(commands)
-        state.backlogs[resource].count_due(commands, 1)
+        state.backlogs[resource].count_unscheduled(commands, 1)
 
 
 def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list[CommandRecord]:
@@ -277,7 +277,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
         state.ended.append(command)
         expanded.append(command)
     state.ended += compact
-    backlog.count_due(compact, -1)  # A compact command has no not-before time, so it is not scheduled.
+    backlog.count_unscheduled(compact, -1)  # A compact command has no not-before time, so it is not scheduled.
     counts[_DISPATCHED] -= len(compact)
     counts[_SUCCEEDED] += len(compact)
     state.hash_sum = sum_of(state.hash_sum + hash_sum)

@@ -66,7 +66,7 @@ def scan(
 def latest_finished(
     state: OutboxState, ending: CommandState, *, resource: str = "", since_ns: int = 0
 ) -> Iterator[list[CommandRecord]]:
-    """Yield the commands that have finished in this way, the latest first, in at least one page, which may be empty.
+    """Yield the commands that have succeeded or were cancelled, the latest first, in one or more pages, possibly empty.
 
     A page reads one block of the archive at most. The state may change between two pages.
     """

@@ -17,6 +17,7 @@ from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
 from . import codec, enqueued, follow_ups, lifecycle, losses, operator_requests, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
+from .runs import RUNS_LEVEL
 from .sealing import seal
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
@@ -103,6 +104,8 @@ class OutboxMachine(OutboxState):
         if self.level < 3 <= level:
             for activation in (*(record.activation for record in self.activations), *self.tokens.values()):
                 lifecycle.record_fenced_term(self, activation)
+        if self.level < RUNS_LEVEL <= level:
+            self.runs.clear()  # A node that has loaded a snapshot lacks some, and all nodes must store the same.
         self.level = level
 
     def remembers_from(self) -> int:

@@ -14,7 +14,7 @@ from .corrections import correct_result
 from .follow_ups import overtaken_by
 from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
-from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amend, may_be_revived, revive
+from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amend, dismiss, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
 from .uncertainty import may_have_been_applied
@@ -118,14 +118,20 @@ def run_again(state: OutboxState, entry: Entry, command: CommandRecord, note: st
 
 def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[CommandRecord]:
     command = state.commands.get(discard.operation_id)
+    note = f"discarded: {discard.note}".rstrip(": ")
+    if command is not None and state.is_failed_follow_up(command):
+        dismiss(state, entry, command, note)
     if command is None or command.state not in TRANSITIONS[Trigger.DISCARD]:
         return []
     begin_change(state, command)
-    note = f"discarded: {discard.note}".rstrip(": ")
     command.error = f"{command.error} ({note})" if command.error else note
     after = TRANSITIONS[Trigger.DISCARD][command.state]
     finish_change(state, entry, command, after, command.attempt, command.token, note)
     return [command]
+
+
+def may_be_discarded(state: OutboxState, command: CommandRecord) -> bool:
+    return command.state is _DEAD or state.is_failed_follow_up(command)
 
 
 def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[CommandRecord]:

@@ -1,4 +1,4 @@
-"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept.
+"""Forgets finished commands by age or by count. Commands that are unfinished or wait for an operator are always kept.
 
 Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
+from .bookkeeping import FAILED_FOLLOW_UPS_LEVEL
 from .command_state import CommandState
+from .on_end import is_follow_up_id
 from .record import TERMINAL, CommandRecord
 from .state import OutboxState
 from .state_digest import command_hash_sum, hidden_hash, sum_of
@@ -21,12 +23,19 @@ STORED_ANSWER = " (the resource's stored answer)"
 
 The state machine tests for this suffix, so it cannot be reworded.
 """
+DISMISSED = " (dismissed by an operator)"
+"""A suffix for the error text of a failed follow-up that was discarded. It cannot be reworded either."""
 _FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
+
+
+def was_dismissed(command: CommandRecord, level: int) -> bool:
+    is_follow_up = level >= FAILED_FOLLOW_UPS_LEVEL and is_follow_up_id(command.operation_id)
+    return is_follow_up and command.error.endswith(DISMISSED)
 
 
 def why_final(command: CommandRecord, level: int) -> str:
     """Why a failed command cannot be sent again at this feature level; empty if it can."""
-    if command.rows[-2].state == CommandState.DEAD:
+    if command.rows[-2].state == CommandState.DEAD or was_dismissed(command, level):
         return "it was discarded, which is permanent"
     if level < 4 and (command.maybe_applied or command.lost_attempts):
         return "an earlier attempt went unanswered, so sending it again needs feature level 4"
@@ -42,6 +51,8 @@ def may_be_revived(command: CommandRecord, level: int = SUPPORTED_LEVEL) -> bool
 
 def revive(state: OutboxState, command: CommandRecord) -> None:
     """Remove a command from the finished commands. The caller must update its state and the counts."""
+    if state.failed_follow_ups[command.resource].pop(command.index, None):
+        return
     if command.operation_id in state.by_id:
         state.ended.remove(command)
         return
@@ -69,3 +80,12 @@ def amend(state: OutboxState, entry: Entry, command: CommandRecord, **fields: ob
         setattr(command, name, value)
     backlog.count(command, is_pending)
     state.hash_sum = sum_of(state.hash_sum - before + command_hash_sum(command))
+
+
+def dismiss(state: OutboxState, entry: Entry, follow_up: CommandRecord, note: str) -> None:
+    """Let a failed follow-up go the way of other failed commands. Its retention starts now."""
+    *earlier, last = follow_up.rows
+    rows = [*earlier, last._replace(note=f"{last.note}; {note}".removeprefix("; "))]
+    amend(state, entry, follow_up, error=follow_up.error + DISMISSED, rows=rows, finished_ns=entry.time_ns)
+    del state.failed_follow_ups[follow_up.resource][follow_up.index]
+    state.ended.append(follow_up)

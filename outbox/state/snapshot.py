@@ -14,20 +14,22 @@ import msgspec
 
 from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ...raft.core.contents import Contents, Volume, VolumeName
+from .backlog import Backlog
 from .blocks import Block
 from .codec import Activation, Enqueued, Retention
 from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
 from .retention import forget_run
+from .runs import RUNS_LEVEL, Run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
 FORMAT_VERSION = 8
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
-Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses
-and the commands of state machines."""
+Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
+the commands of state machines, failed follow-ups and runs."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -82,6 +84,8 @@ class Additions(msgspec.Struct, omit_defaults=True):
     on_end_in_lane: list[tuple[str, str, OnEndInLane]] = []
     losses_changed_ns: int = 0
     placed: tuple[int, int] | None = None
+    failed_follow_ups: list[int] = []
+    runs: list[tuple[int, Run]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -146,6 +150,8 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             newer_endings=list(state.newer_endings.items()),
             losses_changed_ns=state.losses.changed_ns,
             placed=state.placed if any(state.placed) else None,
+            failed_follow_ups=sorted(chain.from_iterable(state.failed_follow_ups.values())),
+            runs=sorted(state.runs.items()) if state.level >= RUNS_LEVEL else [],
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
@@ -194,20 +200,20 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     first = next(stream, b"")
     head = _load_head(state, first)
     hasher.update(first)
-    skipped = 0
+    skipped, failed_follow_ups = 0, list[int]()
     if first[1] >= 4:
         hasher.update(second := next(stream, b""))
         skipped = _load_archive(state, second, list(contents.volumes))
     if first[1] >= 5:
         hasher.update(third := next(stream, b""))
-        _load_additions(state, third)
+        failed_follow_ups = _load_additions(state, third).failed_follow_ups
         state.level = _LEVEL_OF_VERSION[first[1]]
     for chunk in stream:
         kind = chunk[:1]
         if kind == _TAIL:
             _check_tail(state, chunk, hasher.digest(), head.commands, stream)
             _check_hash_sum(state, head)
-            _arrange(state)
+            _arrange(state, failed_follow_ups)
             return state
         hasher.update(chunk)
         if kind == _BLOCK and state.compact:
@@ -270,7 +276,7 @@ def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> in
     return head.skipped
 
 
-def _load_additions(state: OutboxState, chunk: bytes) -> None:
+def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
     try:
         additions = msgspec.msgpack.decode(chunk[1:], type=Additions)
     except (msgspec.DecodeError, UnicodeError) as error:
@@ -283,6 +289,8 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.on_end = by_effect(*additions.on_end, *additions.on_end_in_lane)
     state.incarnations = additions.incarnations
     state.archive.hidden.update({(number, index): resource for number, index, resource in additions.hidden})
+    state.runs = dict(additions.runs)
+    return additions
 
 
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
@@ -344,7 +352,7 @@ def _load_records(state: OutboxState, chunk: bytes) -> None:
     state.hash_sum = sum_of(state.hash_sum + hash_sum)
 
 
-def _arrange(state: OutboxState) -> None:
+def _arrange(state: OutboxState, failed_follow_ups: list[int]) -> None:
     """Sort the tables that are not in log order, and take the archive's outdated copies out of the counts."""
     for run in state.archive.hidden_runs():
         state.counts[run.resource][run.state] -= 1
@@ -352,7 +360,10 @@ def _arrange(state: OutboxState) -> None:
         if any(command.lane_position != index for index, command in pending.items()):
             in_places = sorted(pending.values(), key=lambda command: command.lane_position)
             state.pending[resource] = {command.index: command for command in in_places}
-    final = [command for command in state.in_order if command.state in FINAL]
+            state.backlogs[resource] = Backlog.of(in_places)
+    for command in filter(None, map(state.by_index.get, failed_follow_ups)):
+        state.failed_follow_ups[command.resource][command.index] = command
+    final = [each for each in state.in_order if each.state in FINAL and not state.is_failed_follow_up(each)]
     state.ended.extend(sorted(final, key=lambda command: command.finished_ns))
 
 

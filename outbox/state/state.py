@@ -15,6 +15,7 @@ from .command_state import CommandState
 from .loss_table import LossTable
 from .on_end import AnyOnEnd
 from .record import TERMINAL, CommandRecord
+from .runs import Run
 from .tables import ID_PARTS, INDEX_BITS, RecordsById, RecordsByIndex, Remembered
 
 EVENTS_KEPT = 100
@@ -96,6 +97,12 @@ class OutboxState:
         self.backlogs: dict[str, Backlog] = {}
         self.dead: dict[str, dict[int, CommandRecord]] = {}
         """By resource, then by index: the dead letters."""
+        self.failed_follow_ups: dict[str, dict[int, CommandRecord]] = {}
+        """By resource, then by index: the follow-ups that have failed. Like dead letters, they wait for an operator,
+        and are neither archived nor forgotten until then. From feature level 6.
+        """
+        self.runs: dict[int, Run] = {}
+        """By index: the runs of the unfinished commands whose history is full. They are not part of the digest."""
         self.ended: deque[CommandRecord] = deque()
         """The finished commands that are not archived yet, in the order in which they finished."""
         self.retention = Retention()
@@ -165,7 +172,12 @@ class OutboxState:
             self.pending[resource] = {}
             self.backlogs[resource] = Backlog()
             self.dead[resource] = {}
+            self.failed_follow_ups[resource] = {}
         return counts
+
+    def is_failed_follow_up(self, command: CommandRecord) -> bool:
+        """Whether the command is a follow-up whose failure waits for an operator."""
+        return command.index in self.failed_follow_ups.get(command.resource, ())
 
     def place_record(self, command: CommandRecord) -> None:
         """Add a command to all tables and counts."""
@@ -199,5 +211,6 @@ class OutboxState:
         self.pending.clear()
         self.backlogs.clear()
         self.dead.clear()
+        self.failed_follow_ups.clear()
         self.ended.clear()
         self.by_id.discard()

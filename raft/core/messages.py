@@ -167,6 +167,16 @@ class Stalled(NamedTuple):
         return 0
 
 
+class NodeReport(NamedTuple):
+    """What the sender knows of its own health, for the findings of its peers. Handled outside the core."""
+
+    facts: bytes
+
+    @property
+    def term(self) -> int:
+        return 0
+
+
 class ClockQuery(NamedTuple):
     """Asks for the receiver's wall clock. Handled by ``raft.node.cluster_time``, never by the core."""
 
@@ -203,6 +213,7 @@ Message = (
     | ReadIndexResponse
     | StateDigest
     | Stalled
+    | NodeReport
     | ClockQuery
     | ClockReading
 )

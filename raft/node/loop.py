@@ -37,7 +37,7 @@ from ..core.events import (
     Transition,
     Unreachable,
 )
-from ..core.messages import ClockQuery, ClockReading, Message, Stalled, StateDigest
+from ..core.messages import ClockQuery, ClockReading, Message, NodeReport, Stalled, StateDigest
 from ..core.step import Raft
 from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
@@ -84,6 +84,7 @@ class RaftLoop:
         self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
         """Disconnects a peer, and gives it the error when it reconnects."""
         self.peer_stalled: Callable[[str, Stalled], None] = lambda peer, report: None
+        self.peer_reported: Callable[[str, NodeReport], None] = lambda peer, report: None
         self.outcomes_awaited: Callable[[], bool] = lambda: True
         """Whether any client waits for a command to finish."""
         self.stopped = False
@@ -229,6 +230,8 @@ class RaftLoop:
                 self.divergence.heard(source, message)
         elif type(message) is Stalled:
             self.peer_stalled(source, message)
+        elif type(message) is NodeReport:
+            self.peer_reported(source, message)
         elif type(message) is ClockQuery or type(message) is ClockReading:
             if not self.stopped:
                 self.cluster_time.receive(source, message)

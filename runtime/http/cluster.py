@@ -14,12 +14,13 @@ from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
 from ...api.cluster import Events, GetEvents, TransferLeader
-from ...api.findings import findings_of
+from ...api.findings import findings_of, findings_of_all
 from ...api.method import to_wire
 from ...api.reload import Reloaded, ReloadNode
-from ...api.status import GetStatus
+from ...api.status import GetStatus, Status
 from ...base.errors import CommandInvalid, FencepostError
 from ...base.replies import Int64
+from ...outbox.status import Finding
 from .backend import Session
 from .routes import ApiRequest, Input, Route, encode, error_answer
 
@@ -46,7 +47,7 @@ class NodeStatus(Struct):
 
 
 class Cluster(Struct):
-    """The cluster as `node` sees it. `leader` is empty if it knows none."""
+    """The cluster as `node` sees it. `leader` is empty if it knows none. `findings` are those of the whole cluster."""
 
     node: str
     cluster_id: str
@@ -55,6 +56,7 @@ class Cluster(Struct):
     index: Int64
     caller: Caller
     nodes: list[NodeStatus]
+    findings: list[Finding] = []
 
 
 class Transfer(Input, frozen=True):
@@ -80,7 +82,8 @@ async def get_cluster(call: ApiRequest) -> Any:
         for name, body in sorted({**others, own.node_id: own}.items())
     ]
     caller = Caller(principal.name or principal.kind, list(principal.roles))
-    return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes)
+    findings = findings_of_all([each for each in nodes if isinstance(each, Status)])
+    return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes, findings)
 
 
 async def reload_node(call: ApiRequest) -> Any:

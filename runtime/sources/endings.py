@@ -187,7 +187,7 @@ def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandR
     """Yield in parts the commands in memory, and the commands that were archived since this time."""
     archive = machine.archive
     numbers = range(archive.first, archive.next_number)
-    tables = *machine.pending.values(), *machine.dead.values()
+    tables = *machine.pending.values(), *machine.dead.values(), *machine.failed_follow_ups.values()
     resident = iter(list(chain(machine.ended, *map(dict.values, tables))))
     while part := list(islice(resident, VISITED_AT_ONCE)):
         yield part

@@ -14,6 +14,8 @@ FIRST_ROW_NS = 5 * SECOND
 """A relay that drains a backlog gets past the table's first row within this time."""
 FIRST_READ_NS = 2 * SECOND
 """The time that a new leader gets to find out why old rows wait. ``check health`` waits longer for its first read."""
+COUNT_FAILURES = 2
+"""A count that has failed this often in a row is reported."""
 
 
 class SourceHealth:
@@ -26,20 +28,25 @@ class SourceHealth:
         self._read_ns = self._surveyed_ns = self._first_row_ns = now_ns
         """When the table was last read, when it was last counted, and when its first ready row last changed."""
         self._started_ns = now_ns
+        self._held_ns: dict[str, int] = {}
+        """Since when rows have been held back, by the resource that lacks room."""
 
-    def facts(self, now_ns: int) -> SourceFacts:
+    def facts(self, now_ns: int, stall_after_ns: int) -> SourceFacts:
         progress, survey = self._progress, self._progress.survey
         self._observe(survey, now_ns)
         # The application may have deleted the rows that were held back.
         holding = progress.holding if survey is None or _has_due_rows(survey) else {}
+        held_ns = self._held_ns = {each.full: self._held_ns.get(each.full, now_ns) for each in holding.values()}
         is_starting = progress.state == "waiting" and now_ns < self._started_ns + FIRST_READ_NS
         facts = SourceFacts(
             counted=survey is not None and progress.state != "waiting",
+            uncounted=self._why_uncounted(now_ns - stall_after_ns),
             failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
             holding=[
-                Hold(pause.reason, pause.full, progress.relayed_ns.get(key.partition("\n")[0], self._started_ns))
-                for key, pause in holding.items()
+                Hold(reason, full, progress.relayed_ns.get(key.partition("\n")[0], self._started_ns), held_ns[full])
+                for key, (_, reason, full) in holding.items()
             ],
+            postponing=progress.postponing,
             waiting_since_ns=None if is_starting else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
         )
@@ -51,6 +58,12 @@ class SourceHealth:
             facts.refused = survey.refused
             facts.first_refused = row_id, str(error).encode("utf-8", "backslashreplace").decode()
         return facts
+
+    def _why_uncounted(self, limit_ns: int) -> str:
+        if self._progress.count_failures >= COUNT_FAILURES:
+            return self._progress.count_error
+        began_ns = self._progress.counting_since_ns
+        return "the count does not finish" if began_ns and began_ns <= limit_ns else ""
 
     def _observe(self, survey: Survey | None, now_ns: int) -> None:
         progress, before = self._progress, self._counts
@@ -73,7 +86,7 @@ class SourceHealth:
             return max(self._read_ns, self._surveyed_ns)
         if survey.scheduled and self._progress.reads:
             return self._read_ns  # The due rows may be behind scheduled ones of their lanes.
-        if self._progress.holding:
+        if self._progress.holding or self._progress.postponing:
             return self._first_row_ns  # The oldest row may be held back. Its resource's own progress is measured.
         if self._progress.relayed and self._surveyed_ns < self._first_row_ns + FIRST_ROW_NS:
             return self._first_row_ns

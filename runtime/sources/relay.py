@@ -52,6 +52,13 @@ class Progress:
     unread_tables: Sequence[str] = ()
     holding: Mapping[str, Pause] = field(default_factory=dict)
     """Why due rows are left in the table, by resource or :func:`~.table.qualified` lane."""
+    postponing: Collection[str] = ()
+    """The resources whose rows are left in the table because they are scheduled, or behind scheduled commands."""
+    count_failures: int = 0
+    """How often in a row the table could be read, but its rows could not be counted."""
+    count_error: str = ""
+    counting_since_ns: int = 0
+    """When the running count began, or 0."""
     relayed_ns: dict[str, int] = field(default_factory=dict)
     """When a row was last taken, by resource."""
 
@@ -141,6 +148,8 @@ class Relay:
             # A pause that has ended may begin again, once this pass has got beyond the rows that stay in the table.
             if window.paused or advanced or not more:
                 self.progress.holding = window.paused.copy()
+            if (postponing := window.postponing) or advanced or not more:
+                self.progress.postponing = postponing
             empty_reads = 0 if found else empty_reads + 1
             # Starting again means scanning the rows that stay. That must not happen so often that it burdens the
             # database, or so early that no pass gets beyond those rows.
@@ -303,9 +312,15 @@ class Relay:
             skipped = self._skipped._replace(
                 paused=list(dict.fromkeys([*self._skipped.paused, *self.progress.holding]))
             )
-            with suppress(Exception):  # The relay's main loop reports outages. This task only has to survive them.
-                survey = await self._survey_table.survey(skipped, self._submitter.now_ns())
-            self.progress.survey = survey
+            now_ns = self.progress.counting_since_ns = self._submitter.now_ns()
+            try:
+                survey = await self._survey_table.survey(skipped, now_ns)
+                self.progress.count_failures = 0
+            except Exception as error:  # No failure of a source may stop this task.
+                self.progress.count_error = _text_of(error, self._name)
+                is_outage = self.progress.state != "active"  # The relay's main loop reports that.
+                self.progress.count_failures = 0 if is_outage else self.progress.count_failures + 1
+            self.progress.survey, self.progress.counting_since_ns = survey, 0
             if survey and time() >= search_at:
                 search_at = time() + UNREAD_SEARCH_S
                 with suppress(Exception):  # A fault of somebody else's table says nothing about this source.
@@ -320,15 +335,19 @@ class Relay:
         return await run_on(self._node_loop, work, *arguments)
 
     def _failed(self, error: Exception) -> None:
-        message, remedy = f"{type(error).__name__}: {error}", ""
-        if isinstance(error, FencepostError):
-            message, remedy = error.message.removeprefix(f"source {self._name!r}: "), error.next_step
+        message, remedy = _text_of(error, self._name), error.next_step if isinstance(error, FencepostError) else ""
         text = f"{message}; {remedy}".removesuffix("; ")
         self.progress.failure = (message, remedy or "check the database and the source's settings")
         if text != self.progress.last_error:
             _LOG.warning("source_unavailable", source=self._name, error=text)
         self.progress.state, self.progress.last_error = "unavailable", text
         self.progress.errors += 1
+
+
+def _text_of(error: Exception, source: str) -> str:
+    if isinstance(error, FencepostError):
+        return error.message.removeprefix(f"source {source!r}: ")
+    return f"{type(error).__name__}: {error}"
 
 
 async def _using(table: Table, work: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -13,7 +13,7 @@ from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import Command
 from ..connection import LocalConnection
 from .table import Row
-from .window import Window
+from .window import Admitted, Window
 
 _WAIT_S, _WAITS_MAX = 0.05, 5
 
@@ -59,7 +59,7 @@ class BatchSubmitter:
         if not self._leading():
             return None
         outcome, now_ns = Outcome([], []), self.now_ns()
-        admits = partial(self.window.admits, loads={}, now_ns=now_ns, more=more)
+        admits = partial(self.window.admits, batch=Admitted(), now_ns=now_ns, more=more)
         blocked: set[tuple[str, str]] = set()
         by_id: dict[str, Command] = {}
         accepted: list[tuple[Row, Submission]] = []

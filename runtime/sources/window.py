@@ -1,7 +1,8 @@
 """Decides which rows stay in the table, so that a backlog waits there and not in every node's memory.
 
 The decisions rest on admission's replicated totals, so every leader sees the same load. Due and scheduled commands have
-separate totals, and neither kind can keep out the other.
+separate totals, and neither kind can keep out the other. The commands behind a scheduled one count apart from the due
+ones too. If there is no room for them, the rest of their lane stays in the table until the scheduled one has ended.
 
 A few stuck lanes could use up a resource's limit and block all others. To prevent that, once half of the limit is used,
 each lane starts with a small limit that grows as the lane finishes commands, as in TCP's slow start.
@@ -10,6 +11,7 @@ each lane starts with a small limit that grows as the lane finishes commands, as
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ...base.units import SECOND
@@ -22,12 +24,14 @@ LANE_COMMANDS_MAX = 2000
 LANE_COMMANDS_FIRST = 8
 RESOURCE_COMMANDS_MAX = 20_000
 SCHEDULED_SHARE = 0.5
-"""Rows for the distant future may use this share of the limit on scheduled commands."""
+"""Rows for the distant future may use this share of the limit on scheduled commands. So may the rows behind them."""
 LOOKAHEAD_S = 60
 """A row that is due within this time may use the rest. It is then in the log in time, without frequent scans."""
 LOOKAHEAD_NS = LOOKAHEAD_S * SECOND
 _GROWTH = 16
 _REFILL_NS = 3 * SECOND
+_FEW_LANES = 2000
+"""If more lanes than this wait for scheduled commands, they are examined only once in ``_REFILL_NS``."""
 
 
 class Pause(NamedTuple):
@@ -38,6 +42,16 @@ class Pause(NamedTuple):
     """The resource that lacks room."""
 
 
+@dataclass(slots=True)
+class Admitted:
+    """What the rows of one batch have added to the totals so far."""
+
+    loads: dict[str, int] = field(default_factory=dict)
+    """The load of the due commands including the batch's, by resource or :func:`~.table.qualified` lane."""
+    behind: dict[str, int] = field(default_factory=dict)
+    """For each lane with a scheduled command, the load that the batch has added behind it."""
+
+
 class Window:
     """Runs on the node's loop."""
 
@@ -45,6 +59,8 @@ class Window:
         self._admission = admission
         self.paused: dict[str, Pause] = {}
         """By resource or :func:`~.table.qualified` lane."""
+        self.waiting: dict[str, tuple[str, str]] = {}
+        """The resource and lane of the rows that are skipped until the scheduled commands ahead of them have ended."""
         self._deferred: dict[str, int] = {}
         """The resources whose scheduled rows are skipped, if they are due after this time."""
         self._grown: dict[str, int] = {}
@@ -52,21 +68,30 @@ class Window:
 
     @property
     def skipped(self) -> Skipped:
-        return Skipped(list(self.paused), list(self._deferred), min(self._deferred.values(), default=0))
+        return Skipped([*self.paused, *self.waiting], list(self._deferred), min(self._deferred.values(), default=0))
 
-    def admits(self, command: Command, loads: dict[str, int], now_ns: int, *, more: bool) -> bool:
+    @property
+    def postponing(self) -> set[str]:
+        """The resources whose scheduled rows, or the rows behind their scheduled commands, are skipped."""
+        return {*self._deferred, *(resource for resource, _ in self.waiting.values())}
+
+    def admits(self, command: Command, batch: Admitted, now_ns: int, *, more: bool) -> bool:
         """Whether the command may be submitted. If not, later reads skip the rows that would not fit either.
 
-        ``loads`` starts empty for each batch, and adds the batch to the totals. ``more`` says that more rows follow.
+        ``batch`` starts empty for each batch. ``more`` says that more rows follow.
         """
-        resource = command.resource
+        resource, loads = command.resource, batch.loads
+        lane = command.lane and qualified(resource, command.lane)
         if command.not_before_ns > now_ns:
             fits = command.not_before_ns <= now_ns + LOOKAHEAD_NS or self._has_scheduled_room(resource)
             # Even if there is room, take only one batch in each pass over the table, because a due row may follow.
             if more or not fits:
                 self.hold(command, now_ns, "")
+            if fits and lane:
+                batch.behind.setdefault(lane, 0)
             return fits
-        lane = command.lane and qualified(resource, command.lane)
+        if lane and (lane in batch.behind or self._admission.is_behind_scheduled(command)):
+            return self._admits_behind(command, lane, batch)
         total, own = loads.get(resource) or self._load(resource), loads.get(lane) or self._load(lane)
         crowded = total >= RESOURCE_COMMANDS_MAX // 2
         if total >= RESOURCE_COMMANDS_MAX:
@@ -81,19 +106,32 @@ class Window:
         loads[resource] = total
         return False
 
+    def _admits_behind(self, command: Command, lane: str, batch: Admitted) -> bool:
+        known = self._admission.backlog(command.resource).scheduled_lanes.get(command.lane)
+        added = batch.behind.get(lane, 0)
+        is_long = added + (known.load if known else 0) >= LANE_COMMANDS_MAX
+        if is_long or self._admission.behind_share(command.resource) >= SCHEDULED_SHARE:
+            self.waiting[lane] = command.resource, command.lane
+            return False
+        batch.behind[lane] = added + load_of(len(command.payload))
+        return True
+
     def excess(self, commands: Iterable[Command], now_ns: int) -> int:
         """How many due commands of a batch would not be admitted now. Changes nothing."""
-        trial, loads = Window(self._admission), dict[str, int]()
+        trial, batch = Window(self._admission), Admitted()
         trial._grown = self._grown
-        due = (each for each in commands if each.not_before_ns <= now_ns)
-        return sum(not trial.admits(each, loads, now_ns, more=False) for each in due)
+        refused = (each for each in commands if not trial.admits(each, batch, now_ns, more=False))
+        due = (each for each in refused if each.not_before_ns <= now_ns)
+        return sum(qualified(each.resource, each.lane) not in trial.waiting for each in due)
 
     def hold(self, command: Command, now_ns: int, reason: str) -> None:
-        """Skip the rows of the command's resource: all of them if it is due, and otherwise the scheduled ones."""
+        """Skip the rows for which there is no more room than for this command."""
         resource = command.resource
         if command.not_before_ns > now_ns:
             horizon_ns = now_ns + LOOKAHEAD_NS if command.not_before_ns > now_ns + LOOKAHEAD_NS else now_ns
             self._deferred[resource] = min(horizon_ns, self._deferred.get(resource, horizon_ns))
+        elif self._admission.is_behind_scheduled(command):
+            self.waiting[qualified(resource, command.lane)] = resource, command.lane
         elif resource not in self.paused:
             full = self._admission.full_target((resource, command.effect)) or resource
             self.paused[resource] = Pause(self._load(resource), reason, full)
@@ -110,6 +148,11 @@ class Window:
             if load <= before // 2 or (refill and "\n" not in key and load < RESOURCE_COMMANDS_MAX):
                 self._grown[key], anyway = min(before * _GROWTH, LANE_COMMANDS_MAX), True
                 del self.paused[key]
+        if refill or len(self.waiting) <= _FEW_LANES:
+            backlog = self._admission.backlog
+            for key in [key for key, (name, lane) in self.waiting.items() if lane not in backlog(name).scheduled_lanes]:
+                del self.waiting[key]
+                anyway = True
         soon_ns = now_ns + LOOKAHEAD_NS // 2
         if anyway or any(at_ns <= soon_ns or self._has_scheduled_room(name) for name, at_ns in self._deferred.items()):
             self._deferred.clear()

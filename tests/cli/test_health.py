@@ -11,7 +11,8 @@ from fencepost import Command, Wait
 from fencepost.api.findings import findings_of
 from fencepost.runtime.http.metrics import scrape
 
-from .nodes import LEDGER, Cluster
+from ..waiting import eventually
+from .nodes import LEDGER, THREE, Cluster
 from .running import run, run_json
 
 
@@ -144,3 +145,23 @@ def test_status_of_an_earlier_release_gives_the_same_findings(tmp_path: Path) ->
     sent, status.findings = status.findings, None
     assert [each.cause for each in sent] == ["undefined", "paused", "dead"]
     assert findings_of(status) == sent
+
+
+@pytest.mark.slow
+def test_the_strict_check_sees_a_followers_refused_reload_and_then_that_it_is_down(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("FENCEPOST_OUTBOX_STALL_AFTER", "1s")
+    with Cluster(tmp_path, THREE, definitions=LEDGER) as cluster:
+        name = next(name for name in THREE if name != cluster.client.status().node_id)
+
+        def causes():
+            code, body = run_json("check", "health", "--strict", "--endpoints", cluster.endpoints)
+            assert code == (8 if body["findings"] else 0)
+            return [(each["subject"], each["name"], each["cause"]) for each in body["findings"]]
+
+        (tmp_path / f"{name}.toml").write_text("[node")
+        cluster.do(cluster.nodes[name].reloader.request)  # As SIGHUP does.
+        eventually(lambda: causes() == [("node", name, "reload-refused")], within_s=30, what="the follower's report")
+        cluster.stop(name)
+        eventually(lambda: ("node", name, "silent") in causes(), within_s=30, what="the finding of a silent node")
+        assert run("check", "health", "--endpoints", cluster.endpoints).exit_code == 0
+        assert f"warning: {name} has not answered for over 1s" in run("status", "--endpoints", cluster.endpoints).stderr

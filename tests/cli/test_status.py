@@ -225,10 +225,11 @@ def test_snapshot_transfers_and_members_that_were_not_asked_are_shown(trio: Clus
     assert "not among the endpoints" not in run("status", "--endpoints", away).stderr
 
 
-def test_a_node_whose_state_diverged_is_reported(node: MakeStatus) -> None:
+@pytest.mark.parametrize("differs_from", [["n3"], None], ids=["names the member", "an earlier release"])
+def test_a_node_whose_state_diverged_is_reported(node: MakeStatus, differs_from) -> None:
     digest = {"index": 3000, "digests": {"2": "01ab"}, "agreed_index": 2000, "differences": 0}
     quiet = node("n1", "leader", 7, "n1", state_digest=digest)
-    loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2})
+    loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2, "differs_from": differs_from})
     rows = to_wire(summarise({"n1:1": quiet, "n2:1": loud}))["nodes"]
     assert rows[0]["error"] is None
     assert "STATE_DIVERGED" in rows[1]["error"]
@@ -417,9 +418,9 @@ def test_status_warns_of_clock_skew_and_a_lowered_guarantee(trio):
     answers["n2"]["clock"] = {"skew_s": {"n1": 40 * 86_400, "n2": 0, "n3": -9}, "skewed": ["n1", "n3"], "ahead_s": 7200}
     answers["n2"]["resources"]["ledger"] |= {"guarantee": "keyed", "guarantee_reason": "appendonly is off"}
     assert list(warnings({"n2": GetStatus().parse_reply(answers["n2"])})) == [
-        "the guarantee of resource ledger is keyed: appendonly is off",
         "clock skew: n1 is 40.0 days ahead of the majority; check its time synchronisation",
         "clock skew: n3 is 9.0 s behind the majority; check its time synchronisation",
+        "the guarantee of resource ledger is keyed: appendonly is off",
         "clock skew: cluster time is 2.0 h ahead of the nodes' clocks, and never goes back",
     ]
 

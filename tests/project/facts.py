@@ -204,8 +204,9 @@ LIMIT_NOTES = {
 Two sets of limits apply to a resource's unfinished commands.
 
 `max_pending` and `max_pending_size` apply to every new command, and are set for each resource. Scheduled commands have
-a separate allowance of the same size. Repeats, redrives and follow-ups are never refused, but a command is refused
-while the resource of its follow-up is full. Resources that the leader does not define share one set of default limits.
+a separate allowance of the same size. So have the commands behind them in their lanes, but all commands together may
+use only twice the limits. Repeats, redrives and follow-ups are never refused, but a command is refused while the
+resource of its follow-up is full. Resources that the leader does not define share one set of default limits.
 
 A source stops earlier, because its rows can wait in their table. Its limits are fixed. Commands that were submitted
 directly count towards them, but are not refused by them.
@@ -237,7 +238,7 @@ LIMITS = {
     "Backlogs": [
         ("outbox.state.backlog_limits:Limits.commands", "Default `max_pending`", "BUSY; rows wait"),
         ("outbox.state.backlog_limits:Limits.payload_bytes", "Default `max_pending_size`", "BUSY; rows wait"),
-        ("outbox.dispatch.limits:WARNING_SHARE", "Share of either without a warning", "`backlog_near_limit`"),
+        ("outbox.status:WARNING_SHARE", "Share of either without a warning", "`backlog_near_limit`"),
         ("outbox.service.admission:UNDEFINED_NAMES_MAX", "Undefined resources with unfinished commands", "BUSY"),
         ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Sources: due commands per resource", "Due rows wait"),
         ("runtime.sources.window:LANE_COMMANDS_MAX", "Sources: due commands per lane", "Due rows wait"),
@@ -249,8 +250,8 @@ LIMITS = {
         ("outbox.state.backlog:COMMAND_BYTES", "Sources: payload that counts as one more command", ""),
         (
             "runtime.sources.window:SCHEDULED_SHARE",
-            "Sources: share of the allowance for scheduled commands",
-            "Scheduled rows wait",
+            "Sources: share of the allowance for scheduled commands, or for those behind them",
+            "Those rows wait",
         ),
         ("runtime.sources.window:LOOKAHEAD_S", "Sources: how early a waiting scheduled row may be taken", ""),
     ],

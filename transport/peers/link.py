@@ -113,6 +113,7 @@ class DialledConnection(OutgoingConnection):
         self._link.advertised = body.peer_address
         self._link.takes_digests = body.state_digests
         self._link.takes_clocks = body.clocks
+        self._link.takes_reports = body.reports
 
     def drained(self) -> None:
         self.queues.drained()
@@ -158,6 +159,7 @@ class PeerLink:
         self.client_address = ""
         self.takes_clocks = False
         self.takes_digests = False
+        self.takes_reports = False
         self.connection: DialledConnection | None = None
         """Set while connected, after the handshake."""
         self.dropped = 0

@@ -14,7 +14,15 @@ from typing import Any, NamedTuple
 
 from ...base.errors import AcknowledgedLost, FencepostError, NotAMember
 from ...raft.core.level import LevelUnsupported
-from ...raft.core.messages import AppendEntries, ClockQuery, ClockReading, InstallSnapshot, Message, StateDigest
+from ...raft.core.messages import (
+    AppendEntries,
+    ClockQuery,
+    ClockReading,
+    InstallSnapshot,
+    Message,
+    NodeReport,
+    StateDigest,
+)
 from ...raft.ports import Clock, PeerHandler, Randomness
 from ..address import Resolver, ThreadResolver, dialable, parse_address
 from ..backoff import SystemRandomness
@@ -124,9 +132,10 @@ class PeerTransport:
             # The encoding is not cached: a chunk is large and has one recipient.
             path.send_bulk(encode_message(message))
             return
-        if type(message) is StateDigest and not path.takes_digests:
+        kind = type(message)
+        if (kind is StateDigest and not path.takes_digests) or (kind is NodeReport and not path.takes_reports):
             return  # An older peer would reject the frame.
-        if not path.takes_clocks and type(message) in (ClockQuery, ClockReading):
+        if not path.takes_clocks and kind in (ClockQuery, ClockReading):
             if type(message) is ClockQuery:  # An older peer cannot answer this query, so answer in its place.
                 self.handler.receive(to, ClockReading(message.sent_at, None))
             return

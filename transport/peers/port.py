@@ -42,6 +42,7 @@ class PeerConnection(AcceptedConnection):
         self.client_address = ""
         self.takes_clocks = False
         self.takes_digests = False
+        self.takes_reports = False
 
     def received(self, frame_type: int, body: Any) -> None:
         if self.known and frame_type in MESSAGE_TYPES:
@@ -67,6 +68,7 @@ class PeerConnection(AcceptedConnection):
         self.client_address = hello.client_address
         self.takes_digests = hello.state_digests
         self.takes_clocks = hello.clocks
+        self.takes_reports = hello.reports
         self._owner.arrived(self)
 
     def send(self, frame: bytes, *, heartbeat: bool) -> None:

@@ -57,6 +57,8 @@ class FrameType(IntEnum):
     CALL = 35
     REPLY = 36
     REPLY_ERROR = 37
+    NODE_REPORT = 38
+    """Sent only to peers that announced ``reports``."""
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -106,6 +108,8 @@ class Hello(msgspec.Struct, frozen=True):
     """The version of a peer's state machine; 0 if it has none or does not say. Above 0, it accepts ``Stalled``."""
     command_kinds: tuple[str, ...] = ()
     """The kinds of command that this machine decodes; empty if they are not known."""
+    reports: bool = False
+    """Whether the sender accepts ``NodeReport``."""
     to_instance_id: str = ""
     """The instance under which the sender knows the recipient, if both are members."""
     token: str = ""
@@ -143,6 +147,7 @@ class Welcome(msgspec.Struct, frozen=True):
     no_machine: bool = False
     machine_version: int = 0
     command_kinds: tuple[str, ...] = ()
+    reports: bool = False
 
 
 class ErrorBody(msgspec.Struct, frozen=True):
@@ -200,6 +205,7 @@ _MESSAGE_TYPES: dict[type[Any], FrameType] = {
     messages.ClockQuery: FrameType.CLOCK_QUERY,
     messages.ClockReading: FrameType.CLOCK_READING,
     messages.Stalled: FrameType.STALLED,
+    messages.NodeReport: FrameType.NODE_REPORT,
     messages.SnapshotWanted: FrameType.SNAPSHOT_WANTED,
 }
 

@@ -114,6 +114,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         process=local.process,
         state_digests=True,
         clocks=True,
+        reports=True,
         peer_address=local.peer_address,
         level=level,
         level_needs=FIRST_VERSIONS[level],

@@ -12,6 +12,7 @@ from ....api.members import Member
 from ....api.resources import GetFences
 from ....api.status import GetStatus, Status
 from ....base.errors import CheckFailed, FencepostError, NotFound
+from ....outbox.health.nodes import LAG_ENTRIES_MAX
 from ....outbox.status import HealthState
 from ....transport.client.api import Client
 from ...app import Session, subcommand
@@ -21,7 +22,6 @@ from ..completers import member_names, resource_names
 from . import health_notes
 from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses, without_guesses
 
-LAG_ENTRIES_MAX = 10_000
 STARTING_S = 3.0
 _POLL_S = 0.1
 
@@ -88,8 +88,8 @@ def ready(session: Session) -> None:
     short_help="Whether work gets done.",
     help="Check the health of the named resources and sources, or of everything. Exit code 8 if one is not ok, 4 if "
     "there is no leader. Due work that has not advanced for outbox.stall_after counts as degraded, and so does a "
-    "resource or source that has lost its definition. Without --strict, commands that are in doubt or dead are shown, "
-    "but fail the check only if they hold up others.",
+    "resource or source that has lost its definition. Without --strict, whatever waits for a person is shown, but "
+    "fails the check only if it holds up work. Examples are a dead letter, a failed follow-up and a node that is down.",
 )
 @click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from msgspec import Struct
 
+from ....api.findings import of_one_history
 from ....api.method import R
 from ....api.status import Check, GetStatus, Status, resource_check
 from ....base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
@@ -74,17 +75,6 @@ def reached(answers: Mapping[str, R | FencepostError]) -> list[R]:
     return [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
 
 
-def best_informed(nodes: Sequence[Status]) -> Status:
-    """The status of the node with the highest term. Ties go to the leader, then to the longest log."""
-    return max(_of_one_history(nodes) or nodes, key=lambda each: (each.term, each.role == "leader", each.last_index))
-
-
-def _of_one_history(nodes: Sequence[Status]) -> list[Status]:
-    """Leave out the nodes whose terms belong to another history: excluded ones, and those that a leader refuses."""
-    refused = {peer for each in nodes if each.confirmed for peer in each.history.conflicts}
-    return [each for each in nodes if not each.history.excluded and (each.confirmed or each.node_id not in refused)]
-
-
 def members_in(status: Status) -> list[str]:
     return list(dict.fromkeys([*status.voters, *status.outgoing, *status.learners]))
 
@@ -102,7 +92,7 @@ def part_of(status: Status, newest: Status) -> str:
 
 def leader_of(answers: Answers) -> LeaderView | None:
     """The most recent leader that any node names, or None."""
-    nodes = _of_one_history(reached(answers))
+    nodes = of_one_history(reached(answers))
     claims = [each for each in nodes if each.leader]
     if not claims:
         return None

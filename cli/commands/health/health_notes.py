@@ -124,7 +124,7 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:
     if halts_of(status):
         yield "the cluster has halted: it executes nothing, and refuses the writes of clients"
-    if readings := of_all(status):
+    if readings := [each for each in of_all(status) if each.subject != "node"]:  # Those are shown as warnings.
         yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)
     yield from trouble_lines([each for each in readings if not each.halted], render)
     yield from finding_lines(readings)

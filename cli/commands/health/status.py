@@ -9,11 +9,12 @@ from typing import Any
 import click
 
 from ....api.cluster import Election
-from ....api.findings import findings_of
-from ....api.status import Outbox, Status
+from ....api.findings import best_informed, findings_of_all
+from ....api.status import Outbox, Status, retention_text
 from ....base.errors import FencepostError
+from ....outbox.status import Finding
 from ...app import Session, subcommand
-from ...output import Column, Renderer, retention_text
+from ...output import Column, Renderer
 from ..cluster.upgrade import level_lines
 from ..parameters import interval_option
 from . import health_notes
@@ -21,7 +22,6 @@ from . import status_notes as notes
 from .cluster_view import (
     STATUS_TIMEOUT_S,
     Answers,
-    best_informed,
     failure_text,
     leader_of,
     part_of,
@@ -81,10 +81,11 @@ def summarise(answers: Answers) -> dict[str, Any]:
     """The result that ``status`` prints: a row per endpoint, the leader, and whether the leader is confirmed."""
     nodes = reached(answers)
     newest = best_informed(nodes) if nodes else None
+    findings = findings_of_all(nodes) if nodes else []
     members = {part: getattr(newest, part, []) for part in ("voters", "outgoing", "learners")}
     return {
         "leader": leader_of(answers),
-        "nodes": [_row(endpoint, answer, nodes) for endpoint, answer in answers.items()],
+        "nodes": [_row(endpoint, answer, nodes, findings) for endpoint, answer in answers.items()],
         "members": {**members, "joint": newest.joint if newest else False},
         "last_election": _last_election(nodes),
         "outbox": _outbox(nodes),
@@ -94,12 +95,14 @@ def summarise(answers: Answers) -> dict[str, Any]:
         "machine": notes.machine_of(nodes),
         "resources": newest.resources if newest else {},
         "sources": newest.sources if newest else {},
-        "findings": findings_of(newest) if newest else [],
+        "findings": findings,
         "clock": newest.clock if newest else None,
     }
 
 
-def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]) -> dict[str, Any]:
+def _row(
+    endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status], findings: Sequence[Finding]
+) -> dict[str, Any]:
     if isinstance(answer, FencepostError):
         return {
             "endpoint": endpoint, "reachable": False, "node": None, "role": None, "part": None, "term": None,
@@ -124,7 +127,7 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
         "activation": {name: each.activation for name, each in answer.resources.items()},
         "pending": sum(each.pending for each in answer.resources.values()) + sum(answer.undefined.values()),
         "scheduled": sum(each.scheduled for each in answer.resources.values()),
-        "error": "; ".join(notes.node_notes(answer)) or None,
+        "error": "; ".join(notes.node_notes(answer, findings)) or None,
         "resources": answer.resources,
         "peers": answer.peers,
         "disk": answer.disk,

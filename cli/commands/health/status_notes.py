@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ....api.cluster import Election
-from ....api.findings import halts_of
+from ....api.findings import best_informed, findings_of_all, halts_of
 from ....api.method import to_wire
 from ....api.status import MachineVersion, SourceStatus, Status
-from ....base.settings import format_duration
 from ....base.values import suggested
-from ....outbox.status import BlockedLane, ResourceStatus
-from ...output import Column, Renderer, retention_text
-from .cluster_view import Answers, best_informed, members_in, reached
+from ....outbox.health.nodes import span_text
+from ....outbox.status import BlockedLane, Finding, ResourceStatus
+from ...output import Column, Renderer
+from .cluster_view import Answers, members_in, reached
 
 _REASONS = {
     "in-doubt": "is in doubt",
@@ -24,25 +24,17 @@ _REASONS = {
 }
 _ERROR_LENGTH_MAX = 200
 
-_SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
-    "the endpoints belong to different clusters": lambda each: each.cluster_id,
-    "the nodes are of different incarnations of the cluster, and refuse each other": lambda each: str(each.incarnation),
-    "the nodes' resource and effect definitions differ": lambda each: each.definitions_digest,
-    # Each leader applies its own retention setting, so retention would change with the leader.
-    "the nodes' [outbox] retention differs, and the leader's applies": lambda each: retention_text(
-        each.retention_wanted.window_ns, each.retention_wanted.ended_max
-    ),
-    # A leader's lease lasts for the leader's own election timeout. A node with a shorter timeout could be elected
-    # before that lease ends.
-    "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout": lambda each: (
-        f"{format_duration(each.timing.election_timeout_ns)} with heartbeats of "
-        f"{format_duration(each.timing.heartbeat_ns)}"
-    ),
-}
-"""For each setting that all nodes should share: the warning if they differ, and how to show the setting."""
+_IN_TABLE = ("configuration", "snapshot-failed", "reload-refused", "needs-restart", "diverged")
+"""The findings about nodes that their rows show. The others are shown as warnings."""
+_WITH_REMEDY = ("history", "clock-skew", "silent", "diverged", "snapshot-failed")
+"""The findings whose message leaves open what to do. ``check health`` gives the remedies of all."""
 
 
-def node_notes(status: Status) -> Iterator[str]:
+def _text_of(finding: Finding) -> str:
+    return f"{finding.message}; {finding.remedy}" if finding.cause in _WITH_REMEDY else finding.message
+
+
+def node_notes(status: Status, findings: Sequence[Finding]) -> Iterator[str]:
     if status.history.excluded:
         yield "excluded: it does not vote or lead"
     if status.stalled:
@@ -52,16 +44,9 @@ def node_notes(status: Status) -> Iterator[str]:
     for name, each in status.resources.items():
         if each.last_error and not each.last_error.startswith(halts):
             yield f"{name}: {each.last_error}"
-    yield from status.configuration.problems
-    if status.snapshot_error:
-        yield f"its log is not compacted, because {status.snapshot_error}: fencepost explain SNAPSHOT_FAILED"
-    if error := status.configuration.reload_error:
-        yield f"its last reload was refused: {error}"
-    if settings := status.configuration.needs_restart:
-        yield f"needs a restart to apply {', '.join(settings)}"
+    own = (each for each in findings if (each.subject, each.name) == ("node", status.node_id))
+    yield from (_text_of(each) for each in own if each.cause in _IN_TABLE)
     yield from (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())
-    if status.state_digest and (differences := status.state_digest.differences):
-        yield f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED"
     for peer, link in status.peers.items():
         if snapshot := link.snapshot:
             share = snapshot.received_bytes * 100 // max(snapshot.size_bytes, 1)
@@ -173,7 +158,7 @@ def source_lines(sources: Mapping[str, SourceStatus], render: Renderer) -> Itera
     for name, each in sources.items():
         line = f"source {name}: {'no leader reports it' if each.state == 'follower' else each.state}"
         if each.backlog is not None:
-            line += f", backlog {each.backlog:,}, oldest {_span(each.oldest_s or 0)}, refused {each.refused:,}"
+            line += f", backlog {each.backlog:,}, oldest {span_text(each.oldest_s or 0)}, refused {each.refused:,}"
         if each.scheduled:
             line += f", {_scheduled_text(each, render)}"
         yield line if each.health else f"{line}: {each.last_error}".removesuffix(": ")
@@ -187,20 +172,13 @@ def source_lines(sources: Mapping[str, SourceStatus], render: Renderer) -> Itera
 def warnings(answers: Answers) -> Iterator[str]:
     if not (nodes := reached(answers)):
         return
-    for what, text in _SHARED_SETTINGS.items():
-        groups: dict[str, list[str]] = {}
-        for each in nodes:
-            groups.setdefault(text(each), []).append(each.node_id)
-        if len(groups) > 1:
-            yield f"{what}: " + "; ".join(f"{', '.join(names)} {value}" for value, names in groups.items())
-    yield from history_warnings(nodes)
+    shown = {each.node_id for each in nodes}
+    for finding in findings_of_all(nodes):
+        if finding.subject == "node" and finding.cause not in _IN_TABLE:
+            yield _text_of(finding)
+        elif finding.subject == "node" and finding.name not in shown:
+            yield f"{finding.name}: {_text_of(finding)}"
     for each in nodes:
-        yield from (f"{each.node_id}: {warning}" for warning in each.tls.warnings)
-        if each.disk.low:
-            reserve = "" if each.disk.reserve_held else ", and the reserve is used up"
-            yield f"{each.node_id} has {each.disk.free_bytes >> 20} MiB left on its disk{reserve}"
-        if each.disk.slow:
-            yield f"{each.node_id} has a slow disk: a sync of its log takes {each.disk.sync_ms:.0f} ms"
         for name, resource in each.resources.items():
             if missing := resource.missing_effects:
                 yield f"the service of resource {name} lacks these effects, whose commands wait: {', '.join(missing)}"
@@ -209,35 +187,12 @@ def warnings(answers: Answers) -> Iterator[str]:
     newest = best_informed(nodes)
     yield from guarantee_warnings(newest)
     yield from backlog_warnings(newest)
-    yield from clock_warnings(newest)
+    if ahead_s := newest.clock and newest.clock.ahead_s:
+        yield f"clock skew: cluster time is {span_text(ahead_s)} ahead of the nodes' clocks, and never goes back"
     known = {peer: link.client_address for each in nodes for peer, link in each.peers.items() if link.client_address}
     for node in members_in(newest):
         if node in known and known[node] not in answers and all(each.node_id != node for each in nodes):
             yield f"{node} is a member, and its address {known[node]} is not among the endpoints; it did not answer"
-
-
-def history_warnings(nodes: Sequence[Status]) -> Iterator[str]:
-    excluded = {each.node_id: each.history.excluded for each in nodes if each.history.excluded}
-    found = [f"{node} is excluded: {reason}" for node, reason in excluded.items()]
-    # Both nodes of a pair report their conflict.
-    conflicts = {
-        " and ".join(sorted((each.node_id, peer))): reason
-        for each in nodes
-        for peer, reason in each.history.conflicts.items()
-        if not excluded.keys() & {each.node_id, peer}
-    }
-    found += [f"{pair} have different histories: {reason}" for pair, reason in conflicts.items()]
-    origins: dict[str, list[str]] = {}
-    for each in nodes:
-        if each.history.origin:
-            origins.setdefault(each.history.origin, []).append(each.node_id)
-    if len(origins) > 1 and not all(origin in " ".join(found) for origin in origins):
-        sides = (f"{', '.join(names)} from the {origin}" for origin, names in origins.items())
-        found.append(f"the nodes' data has different origins: {'; '.join(sides)}")
-    yield from (f"{text}; fencepost explain HISTORY_CONFLICT" for text in found)
-    lacking = [each.node_id for each in nodes if each.state_machine is False]
-    if lacking and any(each.state_machine for each in nodes):
-        yield f"the application's state machine is missing on {', '.join(lacking)}, which its first command will stop"
 
 
 def guarantee_warnings(status: Status) -> Iterator[str]:
@@ -255,19 +210,3 @@ def backlog_warnings(status: Status) -> Iterator[str]:
                 f"commands, {backlog.payload_bytes + backlog.scheduled_bytes:,} bytes), at which new commands "
                 f"{refused} refused; find out why they wait, or raise max_pending or max_pending_size"
             )
-
-
-def clock_warnings(status: Status) -> Iterator[str]:
-    if (clock := status.clock) is None:
-        return
-    for node in clock.skewed:
-        skew_s = clock.skew_s[node]
-        direction = "ahead of" if skew_s > 0 else "behind"
-        yield f"clock skew: {node} is {_span(skew_s)} {direction} the majority; check its time synchronisation"
-    if ahead_s := clock.ahead_s:
-        yield f"clock skew: cluster time is {_span(ahead_s)} ahead of the nodes' clocks, and never goes back"
-
-
-def _span(seconds: float) -> str:
-    size, unit = next((each for each in ((86_400, "days"), (3600, "h")) if abs(seconds) >= each[0]), (1, "s"))
-    return f"{abs(seconds) / size:.1f} {unit}"

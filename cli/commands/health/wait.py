@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 import click
 
 from ....api.commands import GetCommand
+from ....api.findings import best_informed
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ....base.settings import did_you_mean
@@ -17,7 +18,7 @@ from ....outbox.state.record import TERMINAL
 from ....transport.client.api import Client
 from ...app import Session, UsageProblem, subcommand
 from ..cluster.member import is_responsive, members_of
-from .cluster_view import STATUS_TIMEOUT_S, best_informed, part_of, reached, require_leader, statuses
+from .cluster_view import STATUS_TIMEOUT_S, part_of, reached, require_leader, statuses
 
 POLL_S = 0.1
 ROUND_S = 3.0

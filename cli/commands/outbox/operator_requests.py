@@ -30,7 +30,7 @@ _STATES = {
     "retry": ("committed", "retry-wait"),
     "redrive": ("dead", "failed"),
     "resolve": ("in-doubt", "dead", "retry-wait"),
-    "discard": ("dead",),
+    "discard": ("dead", "failed"),
 }
 """The values that ``--state`` accepts, for each subcommand."""
 
@@ -143,13 +143,15 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
         "fencepost command discard order-1001 --note 'refunded by hand'",
         "fencepost command discard --all --dry-run",
     ),
-    short_help="Discard dead letters permanently.",
-    help="Discard a dead letter permanently: it counts as failed, and its lane continues." + _SELECTION_HELP,
+    short_help="Discard dead letters and failed follow-ups.",
+    help="Discard a dead letter permanently: it counts as failed, and its lane continues. Discarding a failed "
+    "follow-up dismisses its finding, and it can then no longer be redriven. Filters select those only with "
+    "--state failed." + _SELECTION_HELP,
 )
 @_selection
 @_note
 def discard(session: Session, note: str, **selection: Any) -> None:
-    _run(session, "discard", lambda each: DiscardCommand(each, note), **selection)
+    _run(session, "discard", lambda each: DiscardCommand(each, note), ("dead",), **selection)
 
 
 def _run(
@@ -176,6 +178,8 @@ def _run(
         rows, following = session.run(lambda client: find_commands(client, states, **filters))
         if following is not None:
             session.render.notice(f"more may match: --after-index {following}")
+        if verb == "discard" and state == "failed":
+            rows = [row for row in rows if row.discardable]
         if verb == "redrive" and (unwanted := [row for row in rows if row.cancel_asked_ns]):
             rows = [row for row in rows if not row.cancel_asked_ns]
             session.render.warning(
@@ -186,7 +190,9 @@ def _run(
         rows = [found := session.ask(GetCommand(operation_id))]
         retried = verb == "resolve" and found.may_have_been_applied and found.state in _STATES["cancel"]
         allowed = found.state in states or retried or (verb == "resolve" and _has_open_result(found))
-        if not allowed or (found.state == "failed" and not found.redrivable):
+        if found.state == "failed":
+            allowed = found.discardable if verb == "discard" else allowed and found.redrivable
+        if not allowed:
             raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}")
     else:
         _send_one(session, request, operation_id)

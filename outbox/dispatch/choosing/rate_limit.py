@@ -17,6 +17,7 @@ class RateLimit:
 
     def __init__(self, policy: DispatchPolicy, now_ns: int) -> None:
         self.reconfigure(policy)
+        self.began_ns = now_ns
         self._empty_at_ns = now_ns
         """When the bucket was or will be empty. It starts empty, because the previous leader may have drained it."""
         self._sent_empty_at_ns = now_ns - LATENESS_NS

@@ -15,6 +15,7 @@ from .counterparts import Counterpart, SetCounterpart
 
 TOKENS_MAX = 10_000
 INSTANCES_LEVEL = 5
+RESUMED_LEVEL = 6
 
 
 class Instances(msgspec.Struct, frozen=True, tag="instances"):
@@ -86,6 +87,8 @@ class ClusterState(_Level):
     unchanged."""
     instances: Instances | msgspec.UnsetType = msgspec.UNSET
     counterparts: dict[str, Counterpart] | msgspec.UnsetType = msgspec.UNSET
+    resumed: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    """When each resource's last pause ended, from ``RESUMED_LEVEL`` on."""
 
 
 encode_change = msgspec.json.Encoder().encode
@@ -116,6 +119,8 @@ class ClusterMachine:
         self.state = ClusterState()
         self.changes = 0
         """A local counter, not replicated, that rises whenever more than the counterparts may have changed."""
+        self.resumed_ns: dict[str, int] = {}
+        """When each resource's last pause ended. This includes the pauses of earlier levels that this node has seen."""
         self._digest = (-1, b"")
 
     @property
@@ -174,6 +179,10 @@ class ClusterMachine:
                 state.pauses = {name: each for name, each in self.pauses.items() if name != resource}
                 if paused:
                     state.pauses[resource] = Pause(entry.time_ns, by, note)
+                else:
+                    self.resumed_ns[resource] = entry.time_ns
+                    if state.level >= RESUMED_LEVEL:
+                        state.resumed = (state.resumed or {}) | {resource: entry.time_ns}
         return True
 
     def state_digest(self) -> bytes:
@@ -197,6 +206,7 @@ class ClusterMachine:
 
     def adopt(self, prepared: ClusterState) -> None:
         self.state = prepared
+        self.resumed_ns |= prepared.resumed or {}
         self.changes += 1
 
     def restore(self, chunks: Iterable[bytes]) -> None:

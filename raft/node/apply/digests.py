@@ -56,6 +56,8 @@ class DigestLedger:
         self.agreed_index = 0
         """The highest log index at which a majority of the voters, including this node, had the same digests."""
         self.differences = 0
+        self.compared: dict[str, tuple[int, bool]] = {}
+        """For each peer: the highest index at which it was compared with this node, and whether it differed there."""
 
     @property
     def newest(self) -> tuple[int, Digests] | None:
@@ -85,6 +87,7 @@ class DigestLedger:
         """Drop this node's digests, because a snapshot has replaced its state."""
         self._own.clear()
         self._told.clear()
+        self.compared.clear()
 
     def _judge(self, index: int) -> list[Finding]:
         known = self._own.get(index)
@@ -93,6 +96,7 @@ class DigestLedger:
         own, configuration = known
         others = self._others.get(index, {})
         found: list[Finding] = []
+        differing: set[str] = set()
         for kind in sorted(own):
             groups: dict[bytes, list[str]] = {own[kind]: [self._node_id]}
             for node in sorted(others):
@@ -100,6 +104,10 @@ class DigestLedger:
                 if digest is not None and digest[:1] == own[kind][:1]:
                     groups.setdefault(digest, []).append(node)
             found += self._differences(index, kind, groups, configuration)
+            differing.update(*(nodes for digest, nodes in groups.items() if digest != own[kind]))
+        for node in others:
+            if index >= self.compared.get(node, (0, False))[0]:
+                self.compared[node] = index, node in differing
         agree = [node for node in others if others[node] == own]
         if _is_majority(configuration, [*agree, self._node_id]):
             self.agreed_index = max(self.agreed_index, index)

@@ -60,6 +60,11 @@ class DivergenceWatch(LoopObserver):
         with suppress(StateDiverged):  # If StateDiverged is raised here, the node has already been stopped.
             self._judge(self.ledger.heard(source, message.index, theirs))
 
+    def differs_from(self) -> list[str]:
+        """The members whose state differed from this node's when the two were last compared."""
+        compared = self.ledger.compared
+        return [node for node in self._loop.raft.configuration.members if node in compared and compared[node][1]]
+
     def _broadcast(self, index: int, digests: Digests) -> None:
         message = StateDigest(index, [MachineDigest(kind, digests[kind]) for kind in sorted(digests)])
         raft = self._loop.raft

@@ -34,7 +34,13 @@ const DECISIONS = [
     label: "Discard", verb: "discard", states: ["dead"],
     consequence: "It becomes failed and will never be executed. This cannot be undone.",
   },
+  {
+    label: "Dismiss", verb: "discard", states: ["failed"],
+    consequence: "This follow-up is no longer reported, and will never be executed. This cannot be undone.",
+  },
 ];
+const applies = ({ verb, states }, { state, discardable }) =>
+  states.includes(state) && (state !== "failed" || verb !== "discard" || discardable);
 
 const note = (label = "Note (optional)", required = false) =>
   h("label", label, h("input", { name: "note", required, autocomplete: "off" }));
@@ -58,7 +64,7 @@ export function commandActions(cluster, command) {
   });
   const finding = (value, label) => choice(label, { type: "radio", name: "as", value, required: true });
   return [
-    DECISIONS.filter((each) => each.states.includes(state) && (state !== "failed" || redrivable)).map(button),
+    DECISIONS.filter((each) => applies(each, command) && (each.label !== "Resend" || redrivable)).map(button),
     (dead || state === "in-doubt" || (ACTIVE.includes(state) && unsure)) && button({
       label: "Resolve",
       verb: "resolve",
@@ -76,7 +82,7 @@ export function commandActions(cluster, command) {
 export function bulkActions(cluster, rows, onDecided) {
   return DECISIONS.map(({ label, verb, states, consequence }) => {
     const guard = verb === "redrive" && { unless_cancelled: true };
-    const fits = (row) => states.includes(row.state) && !(guard && row.cancel_asked_ns);
+    const fits = (row) => applies({ verb, states }, row) && !(guard && row.cancel_asked_ns);
     const fitting = rows.filter(fits).sort((a, b) => a.index - b.index);
     // Oldest first keeps the order of a lane. But cancelling the head of a lane would start the command behind it.
     if (verb === "cancel") fitting.reverse();

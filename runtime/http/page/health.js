@@ -1,8 +1,7 @@
 // What the nodes' statuses add up to: the leader, and everything that needs attention.
 
-import { code, commandLink, count, duration, h, link, muted, plural, shorten } from "./dom.js";
+import { code, commandLink, count, h, link, muted, plural, shorten } from "./dom.js";
 
-const LAG_ENTRIES_MAX = 10000;
 /** Worst first. */
 export const HEALTH_TONES = { failing: "bad", paused: "warn", degraded: "warn", unknown: "", ok: "good" };
 const BLOCKED_BECAUSE = {
@@ -32,12 +31,12 @@ export function assess(body) {
   const [resources, sources] = [best.resources, best.sources ?? {}]
     .map((each) => withHealth(each, leader, best.findings.filter(isHalt)));
   const cluster = { ...body, nodes, up, leader, best, resources, sources };
-  const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...nodeFindings(cluster)]
+  const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...answers(cluster)]
     // Copies, because findings share elements and an element has one parent.
     .map((parts) => h("li", parts).cloneNode(true));
-  const notices = best.findings.filter((each) => each.severity === "notice" && each.cause !== "starting").length;
+  const notices = body.findings.filter((each) => each.severity === "notice" && each.cause !== "starting").length;
   let [tone, verdict] = findings.length > notices ? ["warn", "Needs attention"] : ["good", "Healthy"];
-  if (best.findings.some((each) => each.severity === "failing")) [tone, verdict] = ["bad", "Failing"];
+  if (body.findings.some((each) => each.severity === "failing")) [tone, verdict] = ["bad", "Failing"];
   if (!leader) [tone, verdict] = ["bad", cluster.best.leader ? "Leader unconfirmed" : "No leader"];
   return { ...cluster, findings, tone, verdict, consistency: leader ? null : "stale" };
 }
@@ -60,44 +59,20 @@ function healthOf({ health, pause, activation, state = activation, last_error },
 
 export const lag = (node, { best }) => Math.max(0, best.commit_index - node.applied_index);
 
-function* nodeFindings(cluster) {
-  const { nodes, up, leader, best } = cluster;
-  for (const node of nodes) {
-    const name = code(node.node_id);
-    if (node.error) {
-      yield [name, " does not answer."];
-      continue;
-    }
-    if (leader && node.leader !== leader.node_id) yield [name, " does not follow the leader."];
-    if (lag(node, cluster) > LAG_ENTRIES_MAX) yield [name, ` is ${count(lag(node, cluster))} entries behind.`];
-    for (const warning of node.tls?.warnings ?? []) yield [name, ": ", warning];
-    const { problems = [], needs_restart: settings = [], reload_error: refusal } = node.configuration ?? {};
-    for (const problem of problems) yield [name, ": ", shorten(problem)];
-    if (refusal) yield [name, " refused its last reload: ", shorten(refusal)];
-    if (settings.length) yield [name, " needs a restart to apply ", code(settings.join(", ")), "."];
-    // The findings already include the history of the best informed node.
-    const history = node === best ? {} : node.history;
-    if (history?.excluded) yield [name, " is excluded: ", history.excluded];
-    for (const reason of Object.values(history?.conflicts ?? {})) yield [name, " has a conflict: ", reason];
-    if (node.disk.low) yield [name, " is low on disk space."];
-    if (node.disk.slow) yield [name, ` has a slow disk: a sync of its log takes ${Math.round(node.disk.sync_ms)} ms.`];
-    if (node.state_digest?.differences) {
-      yield ["The state of ", name, " differs from another node's: ", code("fencepost explain STATE_DIVERGED")];
-    }
-  }
-  for (const node of best.clock?.skewed ?? []) {
-    yield ["The clock of ", code(node), ` is off by ${duration(Math.abs(best.clock.skew_s[node]))}.`];
-  }
-  if (up.some((node) => node.definitions_digest !== best.definitions_digest)) {
-    yield "The nodes define different resources or effects.";
+/** What the page's own request has shown just now. The findings say when that has lasted too long. */
+function* answers({ nodes, leader, findings }) {
+  const silent = findings.filter((each) => each.cause === "silent").map((each) => each.name);
+  for (const node of nodes.filter((each) => !silent.includes(each.node_id))) {
+    if (node.error) yield [code(node.node_id), " does not answer."];
+    else if (leader && node.leader !== leader.node_id) yield [code(node.node_id), " does not follow the leader."];
   }
 }
 
 /** The node has made the findings. The page only gives them links. */
-function* healthFindings({ leader, best, resources, sources }) {
-  for (const { subject, name, severity, cause, message, remedy, command } of best.findings) {
+function* healthFindings({ leader, findings, resources, sources }) {
+  for (const { subject, name, severity, cause, message, remedy, command } of findings) {
     if (cause === "starting" || message === HALTED) continue;
-    const who = [{ resource: "", source: "Source ", cluster: "Cluster " }[subject],
+    const who = [{ resource: "", source: "Source ", node: "Node ", cluster: "Cluster " }[subject],
       subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
     const list = (text) => [who, " has ", link(text, "commands", { resource: name, state: cause }), "."];
@@ -119,15 +94,16 @@ function* healthFindings({ leader, best, resources, sources }) {
   }
 }
 
-function* backlogFindings({ resources }) {
+function* backlogFindings({ resources, findings }) {
   for (const each of resources) {
     const name = code(each.name);
     if (each.guarantee_reason) yield [name, ` is only ${each.guarantee}: ${each.guarantee_reason}`];
     const { missing_effects: missing, backlog } = each;
     if (missing?.length) yield ["The service of ", name, " lacks ", code(missing.join(", ")), "."];
     if (each.warning) yield [name, `: ${each.warning}.`];
-    if (backlog?.used >= 1) yield [name, " has reached its backlog limit, and refuses new commands."];
-    else if (backlog?.warning) yield [name, ` has used ${Math.floor(100 * backlog.used)}% of its backlog limit.`];
+    if (backlog?.warning && !findings.some((found) => found.cause === "full" && found.name === each.name)) {
+      yield [name, ` has used ${Math.floor(100 * backlog.used)}% of its backlog limit.`];
+    }
     for (const lane of each.blocked_lanes?.lanes.slice(0, 3) ?? []) {
       const reason = BLOCKED_BECAUSE[lane.reason] ?? lane.reason;
       const waiting = lane.waiting ? ` has ${count(lane.waiting)} waiting: ` : ": ";

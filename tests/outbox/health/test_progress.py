@@ -1,18 +1,15 @@
 """The rule of progress, with every known cause removed from the health function."""
 
-from functools import partial
-
 import pytest
 
 from fencepost.base.errors import ResourceUnavailable
-from fencepost.jepsen.sim import node as sim_node
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.dispatch.progress_watch import UNDEFINED_NAMES_MAX
 from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.dispatch.sources import SourceGate
-from fencepost.outbox.handlers import Retryable
+from fencepost.outbox.handlers import Permanent, Retryable
 from fencepost.outbox.health import findings
-from fencepost.outbox.health.progress import CRASH_LOOP_TERMS
+from fencepost.outbox.health.progress import CRASH_LOOP_TERMS, RATE_RESTARTS
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, encode
@@ -31,7 +28,6 @@ STALL_S = 8
 @pytest.fixture(autouse=True)
 def only_progress(monkeypatch):
     monkeypatch.setattr(findings, "known_causes", lambda facts: ())
-    monkeypatch.setattr(sim_node, "Settings", partial(sim_node.Settings, stall_after_ns=STALL_S * S))
 
 
 class Shop(World):
@@ -42,6 +38,7 @@ class Shop(World):
         spec = {"guarantee": guarantee, "policy": policy, "dispatch": DispatchPolicy(**dispatch)}
         effects = {"credit": self._call, "note": self._call}
         super().__init__(ResourceSpec(effects=effects, concurrency=2, batch_limit=1, **spec), voters=voters)
+        self.stall_after_ns = STALL_S * S
 
     def _call(self, attempt):
         if self.failure and attempt.operation_id.startswith("bad"):
@@ -227,6 +224,17 @@ def test_cancelling_later_commands_of_a_lane_is_no_progress_and_cancelling_its_f
         assert shop.stalled() == []
 
 
+def test_cancelling_a_later_command_of_a_lane_does_not_undo_the_progress_of_cancelling_its_first():
+    with Shop() as shop:
+        leader = shop.active_leader()
+        shop.order("first", "second", "last", lane="k", effect="refund")
+        shop.advance(STALL_S + 1)
+        for name in ("first", "last"):
+            shop.reply(leader, "command.cancel", id=name)
+        shop.advance(1)
+        assert shop.stalled() == []
+
+
 def test_discarding_an_old_dead_letter_is_no_progress():
     with Shop(Retryable("503"), attempts=1) as shop:
         leader = shop.active_leader()
@@ -405,3 +413,65 @@ def test_doubt_that_holds_up_nothing_is_no_stall():
         shop.order("bad", lane="k")
         shop.advance(STALL_S + 2)
         assert [each["cause"] for each in shop.reply(leader, "status")["findings"]] == ["in-doubt"]
+
+
+@REPLACEMENTS
+def test_a_new_leader_that_starts_the_rate_limit_again_raises_no_alarm(voters, snapshot):
+    with Shop(voters=voters, interval_ns=3 * STALL_S * S) as shop:
+        shop.active_leader()
+        shop.order("a")
+        for _ in range(RATE_RESTARTS):
+            shop.advance(2.5 * STALL_S)
+            shop.replace_leader(snapshot=snapshot)
+        shop.settle(within_s=4 * STALL_S)
+        assert shop.alarms() == []
+
+
+def test_restarts_that_keep_the_rate_limit_from_ever_letting_a_command_start_are_a_stall():
+    with Shop(interval_ns=STALL_S * S) as shop:
+        shop.active_leader()
+        shop.order("a")
+        for _ in range(2 * (RATE_RESTARTS + 2) + 1):
+            shop.advance(STALL_S / 2)
+            shop.replace_leader()
+        assert shop.stalled() == ["a"]
+
+
+@REPLACEMENTS
+@pytest.mark.parametrize("redriven", [False, True], ids=["after a backlog", "after a redrive"])
+def test_a_new_leader_knows_when_the_attempts_of_a_trimmed_history_began(redriven, voters, snapshot):
+    with Shop(Retryable("503"), voters=voters, backoff_ns=S // 100, interval_ns=S // 50) as shop:
+        leader = shop.active_leader()
+        if redriven:
+            failure, shop.failure = shop.failure, Permanent("400")
+            shop.order("bad")
+            shop.advance(STALL_S + 1)
+            shop.failure = failure
+            shop.reply(leader, "command.redrive", id="bad")
+        else:
+            shop.order(*map(str, range(50 * STALL_S)), "bad")
+        shop.until(lambda: leader.record("bad").attempt, within_s=20)
+        began_ns = shop.now_ns
+        while leader.record("bad").attempt < 70:
+            shop.order(f"good-{shop.now_ns}")  # These keep the breaker closed.
+            shop.advance(0.06)
+        shop.replace_leader(snapshot=snapshot)
+        assert shop.now_ns < began_ns + (STALL_S - 1) * S
+        assert (shop.stalled(), shop.alarms()) == ([], [])
+        shop.advance((began_ns - shop.now_ns) / S + STALL_S + 1)
+        assert shop.stalled() == ["bad"]
+
+
+def test_a_snapshot_keeps_the_end_of_a_pause_for_a_command_that_keeps_failing():
+    with Shop(Retryable("503"), backoff_ns=S // 10) as shop:
+        leader = shop.active_leader()
+        shop.order("bad")
+        shop.until(lambda: leader.record("bad").attempt > 3)
+        shop.reply(leader, "resource.pause", name="ledger")
+        shop.advance(STALL_S + 2)
+        shop.reply(leader, "resource.resume", name="ledger")
+        shop.replace_leader(snapshot=True)
+        shop.advance(STALL_S - 3)
+        assert shop.alarms() == []
+        shop.advance(4)
+        assert shop.stalled() == ["bad"]

@@ -114,3 +114,32 @@ def test_commands_are_refused_while_their_follow_up_resource_is_at_its_limit(wor
     answer = world.answer(world.submit(leader, "y", resource="other")[0])
     assert answer.code == "BUSY"
     assert "'ledger'" in answer.detail
+
+
+@pytest.mark.parametrize("together", [True, False], ids=["one frame", "frames of one turn"])
+def test_commands_behind_a_scheduled_one_take_no_room_from_due_ones(world, together):
+    first, behind = commands("s", lane="k", not_before_ns=NEXT_CENTURY_NS), commands("abcde", lane="k")
+    assert codes(world, *([first + behind] if together else [first, behind])) == [""] * 5 + ["BUSY"]
+    assert "commands behind the scheduled ones" in world.answer(world.submit(world.leader(), "e", lane="k")[0]).detail
+    assert codes(world, commands("wxyz")) == ["", "", "", "BUSY"]  # All together have twice the limit.
+    backlog = world.reply(world.leader(), "status")["resources"]["ledger"]["backlog"]
+    assert (backlog["commands"], backlog["scheduled"], backlog["used"]) == (3, 5, 1)
+
+
+def test_commands_count_as_due_once_the_scheduled_one_ahead_of_them_has_ended(world):
+    assert codes(world, commands("s", lane="k", not_before_ns=NEXT_CENTURY_NS), commands("abc", lane="k")) == [""] * 4
+    world.reply(world.leader(), "command.cancel", id="s")
+    assert codes(world, commands("xy")) == ["", "BUSY"]
+
+
+def test_a_resource_waits_for_a_person_while_it_refuses_commands(world):
+    def is_full():
+        return "full" in [each.cause for each in world.leader().health.findings()]
+
+    assert (codes(world, commands("abc")), is_full()) == ([""] * 3, False)
+    assert (codes(world, commands("d")), is_full()) == ([""], True)
+    assert codes(world, commands("e")) == ["BUSY"]
+    world.reply(world.leader(), "command.cancel", id="a")
+    assert is_full()  # Under load, a resource at its limit has room for one more command most of the time.
+    world.reply(world.leader(), "command.cancel", id="b")
+    assert not is_full()

@@ -38,14 +38,19 @@ class Script:
         self.time_ns = SECOND_NS
 
     def write(self, entry: OutboxEntry) -> Any:
+        before = view(self.machine)
+        result = self.amend(entry)
+        check_step(before, view(self.machine))
+        return result
+
+    def amend(self, entry: OutboxEntry) -> Any:
+        """Apply an entry that may change a command without a transition."""
         self.index += 1
         self.time_ns += 1
         logged = Entry(self.index, self.term, EntryKind.OUTBOX, self.time_ns, encode(entry))
         self.entries.append(logged)
-        before = view(self.machine)
         result = self.machine.apply(logged)
         check(self.machine)
-        check_step(before, view(self.machine))
         return result
 
     @property

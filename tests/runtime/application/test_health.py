@@ -3,15 +3,17 @@
 import asyncio
 import itertools
 import logging
+import re
 import sqlite3
 import threading
 import time
 from contextlib import ExitStack, closing
+from datetime import timedelta
 from functools import partial
 
 import pytest
 
-from fencepost import EffectContext, Ending, Node, Outbox, Retry
+from fencepost import EffectContext, Ending, Node, Outbox, Permanent, Retry
 from fencepost.base.units import SECOND
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.health import findings
@@ -252,3 +254,73 @@ def test_rows_that_go_to_another_file_are_logged_once(shop, caplog, file, errors
         for number in range(3):
             shop.order(pay, number, file)
     assert caplog.text.count(f"{file}, which no source of this outbox reads") == errors
+
+
+@pytest.mark.parametrize("remedy", ["redrive", "discard", "discard by filter"])
+def test_a_failed_follow_up_fails_the_strict_check_until_its_remedy_is_followed(shop, remedy):
+    is_repaired, recorded = threading.Event(), []
+
+    @shop.outbox.effect(resource="bank")
+    def record(context: EffectContext, ending: Ending[int, None]) -> None:
+        if not is_repaired.is_set():
+            raise Permanent("the reference is too long")
+        recorded.append(ending.request)
+
+    @shop.outbox.effect(resource="bank", on_end=record)
+    def pay(context: EffectContext, order: int) -> None:
+        if order == 2:
+            raise Permanent("declined")
+
+    with shop.single():
+        shop.order(pay, 1)
+        eventually(lambda: shop.causes() == ["failed-follow-up"])
+    with shop.single():
+        is_repaired.set()
+        shop.order(pay, 2)
+        eventually(lambda: recorded == [2])
+        result = shop.cli("check", "health", "--strict")
+        assert (result.exit_code, shop.cli("check", "health").exit_code) == (8, 0)
+        assert "the follow-up of 'order-1' has failed: the reference is too long" in result.stdout
+        assert shop.cli("command", "discard", "order-2").exit_code == 6
+        printed = re.search(rf"fencepost (command {remedy.split()[0]} on-end-\w+)", result.stdout)[1].split()
+        words = ["command", "discard", "--state", "failed", "--yes"] if "filter" in remedy else printed
+        assert shop.cli(*words, "--dry-run").stdout.count("on-end-") == 1
+        assert shop.cli(*words).exit_code == 0
+        eventually(lambda: shop.cli("check", "health", "--strict").exit_code == 0)
+        eventually(lambda: recorded == ([2, 1] if remedy == "redrive" else [2]))
+        assert shop.cli(*printed).exit_code == 6
+
+
+def test_rows_that_cannot_be_counted_fail_the_strict_check(shop, monkeypatch):
+    async def refuse(*_):
+        raise sqlite3.OperationalError("too many connections")
+
+    with shop.single():
+        with monkeypatch.context() as patch:
+            patch.setattr(SqliteTable, "survey", refuse)
+            eventually(lambda: shop.causes() == ["uncounted"])
+            result = shop.cli("check", "health", "--strict")
+            assert (result.exit_code, shop.cli("check", "health").exit_code) == (8, 0)
+            assert "too many connections" in result.stdout
+        eventually(lambda: shop.causes() == [])
+
+
+def test_due_rows_pass_the_lanes_that_wait_for_scheduled_ones_and_those_go_on_in_order(shop):
+    shop.outbox.handlers("mail", guarantee="keyed", max_pending=6)
+    sent = []
+
+    @shop.outbox.effect(resource="mail")
+    def send(context: EffectContext, number: int) -> None:
+        sent.append(number)
+
+    with shop.single(stall_after_s=2), closing(shop.connect()) as database:
+        with database:
+            send.enqueue(database, 0, id="first", lane="course", not_before=timedelta(days=1))
+            for number in range(1, 21):
+                send.enqueue(database, number, lane="course")
+        shop.order(send, 100)
+        eventually(lambda: sent == [100])
+        assert "degraded" not in shop.cli("status").stdout
+        assert shop.cli("check", "health", "--strict").exit_code == 0
+        assert shop.cli("command", "cancel", "first").exit_code == 0
+        eventually(lambda: sent == [100, *range(1, 21)])

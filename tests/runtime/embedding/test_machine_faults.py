@@ -58,7 +58,8 @@ async def test_a_node_whose_snapshot_fails_goes_on_and_names_the_cause(tmp_path,
         assert error.startswith(f"{machine.__name__}.snapshot()")
         assert cause in error
         async with cluster.client() as client:
-            assert [note for note in node_notes(await client.status()) if error in note]
+            status = await client.status()
+            assert [note for note in node_notes(status, status.findings) if error in note]
         with pytest.raises(FencepostError, match=cause) as caught:
             await node.backup(tmp_path / "backup")
         assert caught.value.code == "SNAPSHOT_FAILED"

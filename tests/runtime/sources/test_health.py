@@ -1,8 +1,11 @@
 """The findings of a source."""
 
+from dataclasses import fields
+
 import pytest
 
-from fencepost.outbox.health.facts import Facts
+from fencepost.outbox.dispatch.health import HealthTracker
+from fencepost.outbox.health.facts import DispatchFacts, Facts, ResourceFacts
 from fencepost.outbox.health.findings import assess
 from fencepost.runtime.sources import relay
 from fencepost.runtime.sources.health import FIRST_READ_NS, SourceHealth
@@ -36,7 +39,7 @@ def test_source_is_stalled_only_if_its_rows_do_not_advance(survey, working, stal
     health, stalled = SourceHealth("app", progress, 0), []
     for second in range(1, 30):
         progress.survey, progress.reads, progress.relayed = survey(second), second * working, second * working
-        facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S)})
+        facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S, 20 * S)})
         stalled += [second for each in assess(facts) if each.cause == "stalled"]
     assert stalled == list(range(stalled_from_s or 30, 30))
 
@@ -47,7 +50,7 @@ def test_held_rows_are_no_stall_and_hide_none(first_ready, stalled_from_s):
     health, stalled = SourceHealth("app", progress, 0), []
     for second in range(1, 30):
         progress.survey, progress.reads = old_rows(first_ready), second
-        facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S)})
+        facts = Facts(now_ns=second * S, stall_after_ns=20 * S, sources={"app": health.facts(second * S, 20 * S)})
         stalled += [second for each in assess(facts) if each.cause == "stalled"]
     assert stalled == list(range(stalled_from_s, 30))
 
@@ -56,7 +59,7 @@ def test_old_rows_are_no_stall_while_a_new_leader_makes_its_first_read():
     health = SourceHealth("app", relay.Progress(survey=old_rows(1)), 0)
 
     def causes(now_ns):
-        return [each.cause for each in assess(Facts(now_ns=now_ns, sources={"app": health.facts(now_ns)}))]
+        return [each.cause for each in assess(Facts(now_ns=now_ns, sources={"app": health.facts(now_ns, 600 * S)}))]
 
     assert causes(FIRST_READ_NS - 1) == ["starting"]
     assert causes(FIRST_READ_NS) == ["stalled", "starting"]
@@ -94,3 +97,29 @@ async def test_unread_table_is_reported_until_its_rows_are_gone(shop, monkeypatc
         await eventually_async(lambda: causes_are("unread-table"))
         other.execute("DELETE FROM fencepost_outbox")
         await eventually_async(causes_are)
+
+
+@pytest.mark.parametrize(
+    ("moved_s", "interval_s", "excused"), [(0, 0, False), (11, 0, True), (0, 10, True)], ids=["stuck", "ends", "rate"]
+)
+def test_held_rows_are_excused_only_while_their_resource_ends_commands(moved_s, interval_s, excused):
+    progress = relay.Progress("active", holding={"mail": Pause(2, "it is full", "mail")}, survey=old_rows(None))
+    health = SourceHealth("app", progress, 0)
+    calls = HealthTracker("mail", 0).facts(0)
+    quiet = dict.fromkeys((each.name for each in fields(DispatchFacts)), 0)
+    busy = DispatchFacts(**quiet | {"calls": calls, "due": 2, "interval_ns": interval_s * S})
+    resources = {"mail": ResourceFacts(dispatch=busy, moved_ns=moved_s * S, backlog_used=1)}
+
+    def found(now_s):
+        progress.reads += 1
+        sources = {"app": health.facts(now_s * S, 20 * S)}
+        facts = Facts(now_ns=now_s * S, stall_after_ns=20 * S, resources=resources, sources=sources)
+        return [(each.cause, each.severity) for each in assess(facts)]
+
+    assert found(10) == found(29) == [("held-rows", "notice")]
+    assert found(30) == [("held-rows", "notice" if excused else "degraded")]
+
+
+def test_a_count_that_never_finishes_waits_for_a_person():
+    health = SourceHealth("app", relay.Progress("active", counting_since_ns=S, survey=old_rows(None)), 0)
+    assert [health.facts(at * S, 20 * S).uncounted for at in (20, 21)] == ["", "the count does not finish"]

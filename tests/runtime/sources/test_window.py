@@ -10,7 +10,7 @@ from fencepost.outbox.state.codec import Command
 from fencepost.outbox.state.record import CommandRecord
 from fencepost.outbox.state.state import OutboxState
 from fencepost.runtime.sources.table import Skipped
-from fencepost.runtime.sources.window import LOOKAHEAD_NS, Window
+from fencepost.runtime.sources.window import LOOKAHEAD_NS, Admitted, Window
 
 NOW = 10**18
 NEXT_WEEK = NOW + 7 * 86_400 * SECOND
@@ -30,11 +30,12 @@ class Cluster:
         if command.lane.startswith("stuck") or command.not_before_ns:
             self.index += 1
             times = {"not_before_ns": command.not_before_ns, "deadline_ns": command.deadline_ns}
+            times["lane_position"] = self.index
             self.state.place_record(CommandRecord(str(self.index), *command[1:5], b"", self.index, 1, NOW, **times))
 
     def relay(self, lanes, payload=b"{}", more=False, **times):
-        loads, rows = {}, [Command("", "cards", "charge", lane, payload, **times) for lane in lanes]
-        admitted = [each for each in rows if self.window.admits(each, loads, NOW, more=more)]
+        batch, rows = Admitted(), [Command("", "cards", "charge", lane, payload, **times) for lane in lanes]
+        admitted = [each for each in rows if self.window.admits(each, batch, NOW, more=more)]
         for command in admitted:
             self.commit(command)
         return len(admitted)
@@ -104,3 +105,23 @@ def test_a_pass_takes_one_batch_of_scheduled_rows_and_the_next_pass_follows_at_o
     assert cluster.relay([""] * 1000, more=True, not_before_ns=NEXT_WEEK) == 1000
     assert cluster.window.skipped.deferred == ["cards"]
     assert cluster.resume()
+
+
+def test_rows_behind_scheduled_commands_keep_out_no_due_ones_and_wait_beyond_their_own_share(cluster):
+    lanes = [f"stuck {number}" for number in range(251)]
+    assert cluster.relay(lanes, not_before_ns=NEXT_WEEK) == 251
+    assert cluster.relay(lanes[:250] * 100) == 25_000
+    assert cluster.relay(lanes[-1:]) == 0
+    assert cluster.relay(["working"] * 2000) == 2000
+    assert (cluster.window.paused, cluster.window.skipped) == ({}, Skipped(["cards\nstuck 250"], []))
+    assert not cluster.resume()
+    cluster.state.backlogs["cards"].count(cluster.state.by_index[251], -1)
+    assert (cluster.resume(), cluster.window.skipped) == (True, Skipped([], []))
+
+
+def test_a_lane_behind_a_scheduled_row_of_the_same_batch_has_the_limit_of_a_lane(cluster):
+    rows = [Command("", "cards", "charge", "k", b"{}", time) for time in [NEXT_WEEK] + [0] * 2001]
+    batch = Admitted()
+    assert cluster.window.excess(rows, NOW) == 0
+    assert sum(cluster.window.admits(each, batch, NOW, more=False) for each in rows) == 2001
+    assert (cluster.window.paused, list(cluster.window.waiting)) == ({}, ["cards\nk"])

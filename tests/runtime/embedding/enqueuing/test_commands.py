@@ -164,7 +164,7 @@ async def test_commands_without_an_index_count_against_the_limit(monkeypatch):
 async def test_scheduled_commands_that_keep_proposals_out_are_reported():
     async with (shop := Shop(max_pending=1)).running(1):
         await shop.propose(Pay("ann", id="a", in_s=10**7))
-        assert await shop.causes() == []
+        assert await shop.causes() == ["full"]
         with pytest.raises(Busy):
             await shop.propose(Pay("bob"), timeout_s=1)
         assert await shop.causes() == ["stalled"]

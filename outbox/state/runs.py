@@ -1,0 +1,42 @@
+"""When a command began to run, and when it was first attempted. Health judges a command's progress by these times.
+
+They come from the command's history. A long history loses its oldest rows, so the state notes the times before that.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from .command_state import CommandState
+from .record import AT_REST, CommandRecord
+
+ATTEMPTS_NOTED = 3
+RUNS_LEVEL = 6
+"""From this feature level, snapshots hold the noted times."""
+
+
+class Run(NamedTuple):
+    """When a command was submitted, redriven or resolved, and the times of its first attempts since then."""
+
+    opened_ns: int
+    attempts: list[int]
+
+
+def run_in_history(command: CommandRecord) -> Run:
+    rows = command.history
+    start = next((at + 1 for at in reversed(range(len(rows) - 1)) if rows[at].state in AT_REST), 0)
+    attempts = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == CommandState.DISPATCHED}
+    times = sorted(attempts.values())[:ATTEMPTS_NOTED]
+    if len(times) == ATTEMPTS_NOTED and not start and min(attempts) > 1:
+        # The first attempts are gone, and a snapshot of an earlier feature level has not noted them. They must not move
+        # forward with the history, or a command that fails quickly would never stall. So assume the earliest time.
+        times = [rows[0].time_ns] * ATTEMPTS_NOTED
+    return Run(rows[start].time_ns, times)
+
+
+def note_run(runs: dict[int, Run], command: CommandRecord) -> None:
+    """Call this at each change of a command whose history is full, before a row is removed."""
+    if command.state in AT_REST:
+        runs.pop(command.index, None)
+    elif command.index not in runs and len((run := run_in_history(command)).attempts) == ATTEMPTS_NOTED:
+        runs[command.index] = run

@@ -1,0 +1,92 @@
+"""Gathers the facts about all members, so that the leader's findings cover the whole cluster.
+
+Each node tells its peers what it knows of itself. Every node also measures for how long a member has been silent, and
+for how long a condition has lasted, so that a failover does not start these times again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from ..base.units import SECOND
+from ..outbox.health.facts import Facts, MemberFacts, NodeFacts
+from ..outbox.health.nodes import of_nodes
+from ..raft.core.events import Role
+from ..raft.core.messages import NodeReport
+from ..raft.node.loop import RaftLoop
+from ..raft.node.observers import LoopObserver
+from .ports import PeerNetwork
+
+LOOK_NS = SECOND
+REPEAT_NS = 5 * SECOND
+"""How often an unchanged report is sent again, for the peers that have missed it."""
+REPORT_LIFE_NS = 3 * REPEAT_NS
+
+_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(NodeFacts).decode
+
+
+class NodeWatch(LoopObserver):
+    def __init__(self, loop: RaftLoop, network: PeerNetwork, own_facts: Callable[[], NodeFacts]) -> None:
+        self._loop = loop
+        self._network = network
+        self._own_facts = own_facts
+        self._look_at = self._repeat_at = 0
+        self._sent = b""
+        self._reports: dict[str, tuple[NodeFacts, int]] = {}
+        """Each peer's latest report, and when that expires."""
+        self._heard_at: dict[str, int] = {}
+        """When each member was last known to be up, or else when this node learned of it."""
+        self._began_at: dict[tuple[str, str], int] = {}
+        """When each current finding about a node appeared, by node and cause."""
+
+    def heard(self, peer: str, report: NodeReport) -> None:
+        with suppress(msgspec.DecodeError, UnicodeError):  # No report is worth stopping a node for.
+            if peer in self._loop.raft.configuration.members:
+                self._reports[peer] = _decode(report.facts), self._loop.now() + REPORT_LIFE_NS
+
+    def before_turn_ends(self, now: int) -> None:
+        if now < self._look_at:
+            return
+        self._look_at = now + LOOK_NS
+        self.add_to(facts := Facts())
+        keys = ((each.name, each.cause) for each in of_nodes(facts))
+        self._began_at = {key: self._began_at.get(key, now) for key in keys}
+        is_member = self._loop.raft.node_id in facts.members and not self._loop.raft.removed
+        if (report := _encode(facts.nodes[0])) != self._sent or now >= self._repeat_at:
+            self._sent, self._repeat_at = report, now + REPEAT_NS
+            for peer in self._heard_at if is_member else ():
+                self._network.send(peer, NodeReport(report))
+
+    def add_to(self, facts: Facts) -> None:
+        raft, now = self._loop.raft, self._loop.now()
+        self._note_who_is_up(now)
+        self._reports = {peer: each for peer, each in self._reports.items() if peer in self._heard_at and now < each[1]}
+        facts.nodes = [self._own_facts(), *(report for report, _ in self._reports.values())]
+        facts.lasted_ns = {key: now - began_at for key, began_at in self._began_at.items()}
+        facts.clocks = self._loop.cluster_time.status()
+        behind = {
+            peer: raft.log.last_index - each.match_index
+            for peer, each in raft.progress.items()
+            if each.heard and now < each.contact_at + REPEAT_NS  # A member that is down is reported as silent.
+        }
+        facts.members = {
+            node: MemberFacts(
+                votes=raft.configuration.is_voter(node),
+                silent_ns=now - self._heard_at.get(node, now),
+                behind=behind.get(node, 0),
+            )
+            for node in raft.configuration.members
+        }
+
+    def _note_who_is_up(self, now: int) -> None:
+        """A leader goes by the answers to its heartbeats. A follower gets none, and goes by its connections."""
+        raft, links, before = self._loop.raft, self._network.links(), self._heard_at
+        self._heard_at = {peer: before.get(peer, now) for peer in raft.configuration.members if peer != raft.node_id}
+        for peer, heard_at in self._heard_at.items():
+            if raft.role is not Role.LEADER:
+                self._heard_at[peer] = now if peer in links and links[peer].connected else heard_at
+            elif (progress := raft.progress.get(peer)) and progress.heard:
+                self._heard_at[peer] = max(heard_at, progress.contact_at)
