@@ -245,4 +245,5 @@ def _settings(random: Random) -> dict[str, Any]:
         "max_pending": random.choice((0, 0, 8, 24)),
         "one_per_lane": random.choice((0, 0, 0, 1)),
         "keep_rows": random.choice((0, 1, 1)),
+        "stall_after_s": random.choice((2, 4, 8, 600)),
     }

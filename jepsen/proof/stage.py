@@ -13,6 +13,7 @@ from ...outbox.requests import Wait
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.outbox.rows import NoFalseAlarm
+from ..invariants.outbox.stalls import StallsAreReported
 from ..invariants.outbox.waiting import BoundedWait, HonestHealth
 from ..sim.files.disk import SimDisk
 from ..sim.users.clients import Client
@@ -68,6 +69,7 @@ class Stage:
             self.properties.add(self.tally)
             self.properties.add(BoundedWait(self.properties.ledger))
             self.properties.add(HonestHealth(self.properties.ledger))
+            self.properties.add(StallsAreReported(self.properties.ledger))
             self.properties.add(NoFalseAlarm(self.properties.ledger))
             self.properties.add(EarlyExpiry(self.properties.ledger))
         world.hooks.add(self.fault_checks)

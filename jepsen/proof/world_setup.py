@@ -13,6 +13,7 @@ from ...outbox.resource import Attempt, Guarantee
 from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.codec import Retention
 from ...outbox.state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane
+from ...outbox.status import STALL_AFTER_NS
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import Options
 from ..sim.application import Application
@@ -142,6 +143,7 @@ def world_of(plan: Plan) -> World:
         ),
         source=bool(settings.get("source", 0)),
         keep_rows=bool(settings.get("keep_rows", 0)),
+        stall_after_ns=int(settings.get("stall_after_s", 0)) * SECOND or STALL_AFTER_NS,
         application=DiskModel if settings.get("on_disk") else Application,
         level=int(settings.get("level", SUPPORTED_LEVEL)),
         on_end=on_end_of(settings),

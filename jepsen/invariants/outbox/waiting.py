@@ -18,6 +18,8 @@ from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.calls.batch import attempt_of
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus
+from ....outbox.state.backlog_limits import LIMITS_IN_ALL
+from ....outbox.state.codec import Command
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.record import AT_REST, CommandRecord
@@ -65,7 +67,7 @@ class BoundedWait(Property):
         world = self.ledger.world
         world.later(LOOK_NS, self._look)
         leader = world.leader()
-        if leader is None or not _is_idle(leader):
+        if leader is None or not is_idle(leader):
             return
         if world.wrong_disks and world.incarnation == 1 and reports_disagreement(world):
             return  # On the wrong disks, work may wait for the operator.
@@ -84,7 +86,7 @@ class BoundedWait(Property):
                     if resource.inner.would_apply(attempt_of(command, command.attempt + 1, 0)):
                         self._count(waits, command.operation_id, COMMAND_WAIT_NS, f"would succeed at {name}")
         if world.database is not None and not world.database.failing and world.submitted:
-            for name in self._due_rows(leader, world.database.operation_ids()):
+            for name in self._due_rows(leader):
                 self._count(self._rows, name, ROW_WAIT_NS, "is a due row")
 
     def _count(self, waits: dict[str, int], name: str, bound_ns: int, what: str) -> None:
@@ -129,32 +131,48 @@ class BoundedWait(Property):
         tried.add(own.operation_id)  # This stands for the one later retry that may go first.
         return RETRY_PROBE_NS
 
-    def _due_rows(self, leader: SimNode, names: list[str]) -> Iterator[str]:
+    def _due_rows(self, leader: SimNode) -> Iterator[str]:
         """The rows that the leader could run as soon as it has read them.
 
         A relay that has met a backlog limit reads on when half of the commands have finished, or after a delay.
+        Scheduled commands take no room from due ones, and neither do the commands behind them.
         """
-        world, machine = self.ledger.world, leader.machine
-        if not names:
-            return
-        specs = {name: leader.host.definition(each.spec) for name, each in world.resources.items()}
-        lanes = {(each.resource, each.lane) for pending in machine.pending.values() for each in pending.values()}
-        full = {
-            name
-            for name, spec in specs.items()
-            if sum(each.not_before_ns <= each.submitted_ns for each in machine.pending.get(name, {}).values())
-            >= (spec.dispatch.limits.commands // 2 if spec else 0)
-        }
-        for row in map(world.submitted.__getitem__, names):
-            spec, lane, on_end = specs[row.resource], (row.resource, row.lane), world.on_end.get(row[1:3])
-            first = not row.lane or lane not in lanes
-            lanes.add(lane)
-            room = row.resource not in full and not (on_end and on_end.resource in full)
-            due = row.not_before_ns <= leader.loop.cluster_time_ns() and row.operation_id not in self.ledger.first_index
-            if not room:
+        world, full = self.ledger.world, dict[str, bool]()
+        for row in rows_first_in_lane(self.ledger, leader):
+            on_end = world.on_end.get((row.resource, row.effect))
+            names = (row.resource, *([on_end.resource] if on_end and on_end.resource in world.resources else []))
+            full |= {name: _is_half_full(leader, world.resources[name].spec) for name in names if name not in full}
+            if any(map(full.get, names)):
                 self._rows[row.operation_id] = -REFILL_NS
-            elif first and due and spec and row.effect in spec.effects:
+            else:
                 yield row.operation_id
+
+
+def rows_first_in_lane(ledger: Ledger, leader: SimNode) -> Iterator[Command]:
+    """The rows of the table that are due, have nothing ahead of them in their lanes, and have a defined effect."""
+    world = ledger.world
+    if not (names := world.database.operation_ids() if world.database and world.submitted else []):
+        return
+    lanes = {(each.resource, each.lane) for pending in leader.machine.pending.values() for each in pending.values()}
+    for row in map(world.submitted.__getitem__, names):
+        spec, lane = leader.host.definition(world.resources[row.resource].spec), (row.resource, row.lane)
+        first = not row.lane or lane not in lanes
+        lanes.add(lane)
+        due = row.not_before_ns <= leader.loop.cluster_time_ns() and row.operation_id not in ledger.first_index
+        if first and due and spec and row.effect in spec.effects:
+            yield row
+
+
+def _is_half_full(leader: SimNode, resource: ResourceSpec) -> bool:
+    """Whether the due commands use half of their limit, or leave less than that to the sum of all commands."""
+    spec, pending = leader.host.definition(resource), leader.machine.pending.get(resource.name, {})
+    limit, due, scheduled_lanes = spec.dispatch.limits.commands if spec else 0, 0, set[str]()
+    for command in sorted(pending.values(), key=attrgetter("lane_position")):
+        if command.not_before_ns > command.submitted_ns:
+            scheduled_lanes.add(command.lane)
+        else:
+            due += not command.lane or command.lane not in scheduled_lanes
+    return due >= limit // 2 or len(pending) >= LIMITS_IN_ALL * limit - limit // 2
 
 
 class HonestHealth(Property):
@@ -180,7 +198,7 @@ class HonestHealth(Property):
     def _look(self) -> None:
         self.ledger.world.later(LOOK_NS, self._look)
         leader = self.ledger.world.leader()
-        if leader is None or not any(leader.machine.pending.values()) or not _is_idle(leader):
+        if leader is None or not any(leader.machine.pending.values()) or not is_idle(leader):
             return
         for name, status in leader.effects.status().items():
             before, waits = self._waits.get(name, Counter()), Counter[tuple[object, ...]]()
@@ -235,7 +253,7 @@ def _has_lost_its_row(leader: SimNode, command: CommandRecord) -> bool:
     return leader.machine.losses.status(Lost.ROW, command.operation_id) is LossStatus.OPEN
 
 
-def _is_idle(leader: SimNode) -> bool:
+def is_idle(leader: SimNode) -> bool:
     """Whether the leader may act, and waits for neither its log nor a thread of its own."""
     tenure = leader.effects.acting
     return (

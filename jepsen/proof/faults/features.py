@@ -20,6 +20,7 @@ from .operators import BACKLOG, build_backlog, operate
 _STREAM = (number("which", 0, 999), number("pick", 0, 999))
 _PART = one_of("part", "effect", "lanes", "retry-after", "new-commands")
 RETRY_AFTER_S = 12.0
+BEHIND_SCHEDULED = 3
 STALL_NS = 25 * SECOND
 
 
@@ -34,13 +35,19 @@ def _submit(stage: Stage, send: Callable[[Command], None], *fields: str, times: 
 def _stream(
     stage: Stage, send: Callable[[Command], None], resource: str, pick: int, scheduled: int, for_ns: int
 ) -> None:
-    """Submit bursts in lanes that nobody else uses. They begin with ``scheduled`` commands that are due much later."""
+    """Submit bursts in lanes that nobody else uses. They begin with ``scheduled`` commands that are due much later.
+
+    In one stream of three, each of those is the first of a lane, and has more commands behind it.
+    """
     random, lanes = Random(pick), ("", *(f"{stage.new_id()}.{lane}" for lane in "ab"))
 
     def burst(far: int) -> None:
         now_ns = max((node.loop.cluster_time_ns() for node in stage.world.up() if node.leads), default=0)
         for _ in range(far):
-            _submit(stage, send, resource, "credit", "", times=(now_ns + random.choice((20, 80)) * SECOND, 0))
+            lane = f"{stage.new_id()}.later" if pick % 3 == 0 else ""
+            _submit(stage, send, resource, "credit", lane, times=(now_ns + random.choice((20, 80)) * SECOND, 0))
+            for _ in range(BEHIND_SCHEDULED if lane else 0):
+                _submit(stage, send, resource, "credit", lane)
         for _ in range(random.randint(1, 6)):
             soon_ns = now_ns and now_ns + random.randint(50, 2000) * MILLISECOND
             briefly = (soon_ns, soon_ns and soon_ns + 5 * MILLISECOND)

@@ -11,8 +11,10 @@ from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.dispatch.health import HealthTracker
 from ....outbox.dispatch.resource_session import ResourceSession
 from ....outbox.dispatch.restored_lanes import RestoredLanes
+from ....outbox.health.progress import Progress, WaitSearch
 from ....outbox.service.admission import Admission
 from ....outbox.state import operator_requests
+from ....outbox.state.backlog import Backlog
 from ....runtime.sources.relay import Relay
 from ....runtime.sources.window import Window
 from ....transport.client.engine import Engine
@@ -84,4 +86,23 @@ MUTANTS = (
     ),
     _mutant("health hides an undefined effect", ResourceSession.facts, "queue.undefined_effect(now_ns)", "''"),
     _mutant("health hides a command that is turned away", HealthTracker.record, ">= TURNED_AWAY_FROM", "< 0"),
+    _mutant(
+        "each further attempt counts as progress",
+        WaitSearch.since_ns,
+        "max(opened_ns, ",
+        "max(command.history[-1].time_ns, ",
+    ),
+    _mutant(
+        "a backlog that drains counts as stalled",
+        Progress.line_moved_ns,
+        " if position else 0",
+        " * 0 if position else 0",
+    ),
+    _mutant("the time of a pause counts towards a stall", WaitSearch.since_ns, "self.resumed_ns, ", ""),
+    _mutant(
+        "commands behind scheduled ones keep out due rows",
+        Backlog.count_unscheduled,
+        "if lane in scheduled_lanes and",
+        "if False and",
+    ),
 )
