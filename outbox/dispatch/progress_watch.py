@@ -53,9 +53,11 @@ class ProgressWatch(LoopObserver):
         self._recall_endings()
 
     def _recall_endings(self) -> None:
-        """A snapshot has no record of progress, but it has the last commands that ended, unless they are archived."""
+        """A snapshot has each resource's last ending, and the commands that have ended but are not archived."""
         for command in reversed(list(islice(reversed(self._machine.ended), ENDINGS_KEPT))):
             self._progress[command.resource].record([command], self._machine.pending[command.resource].values())
+        for name, ending in self._machine.last_endings.items():
+            self._progress[name].recall(*ending)
 
     def before_turn_ends(self, now: int) -> None:
         visited = 0

@@ -65,6 +65,12 @@ class Progress:
             waiting = {each.lane for each in pending}
             self._lanes = {lane: endings for lane, endings in self._lanes.items() if lane in waiting}
 
+    def recall(self, due_ns: int, ended_ns: int) -> None:
+        """Note an ending from a snapshot, unless a later one is known."""
+        if ended_ns > self.ended_ns:
+            self.ended_ns = ended_ns
+            self._add_ending(due_ns)
+
     def _add_lane_ending(self, command: CommandRecord, time_ns: int) -> None:
         endings = self._lanes.setdefault(command.lane, [])
         while endings and (endings[-1][0] >= command.lane_position or _has_run_to_its_end(command)):

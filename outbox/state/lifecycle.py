@@ -41,7 +41,7 @@ from .codec import (
 )
 from .command_state import CommandState
 from .operation_id import id_bound
-from .record import CommandRecord, HistoryRow, RecordOfRow, attach_metadata
+from .record import AT_REST, CommandRecord, HistoryRow, RecordOfRow, attach_metadata
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import counters_hash, record_hash, row_hash, row_prefix_crc, schedule_hash, submission_hash, sum_of
@@ -282,6 +282,10 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
     counts[_SUCCEEDED] += len(compact)
     state.hash_sum = sum_of(state.hash_sum + hash_sum)
     trim_history(state, expanded)
+    for command in changed:
+        if command.state in AT_REST:
+            state.last_endings[resource] = max(command.submitted_ns, command.not_before_ns), time_ns
+            break
     return changed
 
 

@@ -105,7 +105,9 @@ class OutboxMachine(OutboxState):
             for activation in (*(record.activation for record in self.activations), *self.tokens.values()):
                 lifecycle.record_fenced_term(self, activation)
         if self.level < RUNS_LEVEL <= level:
-            self.runs.clear()  # A node that has loaded a snapshot lacks some, and all nodes must store the same.
+            # A node that has loaded a snapshot lacks some of these, and all nodes must store the same.
+            self.runs.clear()
+            self.last_endings.clear()
         self.level = level
 
     def remembers_from(self) -> int:

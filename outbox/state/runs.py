@@ -12,7 +12,7 @@ from .record import AT_REST, CommandRecord
 
 ATTEMPTS_NOTED = 3
 RUNS_LEVEL = 6
-"""From this feature level, snapshots hold the noted times."""
+"""From this feature level, snapshots hold the noted times, and each resource's last ending."""
 
 
 class Run(NamedTuple):

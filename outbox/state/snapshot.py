@@ -29,7 +29,7 @@ FORMAT_VERSION = 8
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
-the commands of state machines, failed follow-ups and runs."""
+the commands of state machines, failed follow-ups, and the times that health needs."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -86,6 +86,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     placed: tuple[int, int] | None = None
     failed_follow_ups: list[int] = []
     runs: list[tuple[int, Run]] = []
+    last_endings: list[tuple[str, tuple[int, int]]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -152,6 +153,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             placed=state.placed if any(state.placed) else None,
             failed_follow_ups=sorted(chain.from_iterable(state.failed_follow_ups.values())),
             runs=sorted(state.runs.items()) if state.level >= RUNS_LEVEL else [],
+            last_endings=sorted(state.last_endings.items()) if state.level >= RUNS_LEVEL else [],
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
@@ -289,7 +291,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
     state.on_end = by_effect(*additions.on_end, *additions.on_end_in_lane)
     state.incarnations = additions.incarnations
     state.archive.hidden.update({(number, index): resource for number, index, resource in additions.hidden})
-    state.runs = dict(additions.runs)
+    state.runs, state.last_endings = dict(additions.runs), dict(additions.last_endings)
     return additions
 
 

@@ -102,7 +102,12 @@ class OutboxState:
         and are neither archived nor forgotten until then. From feature level 6.
         """
         self.runs: dict[int, Run] = {}
-        """By index: the runs of the unfinished commands whose history is full. They are not part of the digest."""
+        """By index: the runs of the unfinished commands whose history is full."""
+        self.last_endings: dict[str, tuple[int, int]] = {}
+        """By resource: when the command that an outcome ended last was due, and when it ended.
+
+        Only health reads this and ``runs``. They are not part of the digest.
+        """
         self.ended: deque[CommandRecord] = deque()
         """The finished commands that are not archived yet, in the order in which they finished."""
         self.retention = Retention()

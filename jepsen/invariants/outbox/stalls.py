@@ -6,6 +6,7 @@ history shortens.
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator
 from operator import attrgetter
@@ -141,7 +142,7 @@ class StallsAreReported(Property):
         is_in_line = not is_its_turn and len(attempts) < FAILING_FROM
         return _Wait(due_ns, attempts, max(due_ns, command.next_try_ns, *attempts) if is_in_line else 0)
 
-    def _ended_ns(self, resource: str, due_by_ns: float = float("inf")) -> int:
+    def _ended_ns(self, resource: str, due_by_ns: float = math.inf) -> int:
         """When an attempt last ended a command that was due by this time."""
         endings = reversed(self._endings[resource])
         return next((each.time_ns for each in endings if each.by_attempt and each.due_ns <= due_by_ns), 0)
@@ -167,6 +168,10 @@ class StallsAreReported(Property):
         if limit_ns < resumed_ns <= snapshot_ns and level < RESUMED_LEVEL:
             return ""  # The snapshots of this level do not say when a pause has ended.
         due_ns, attempts, joined_ns = self._wait_of(command, now_ns)
+        # A snapshot lacks most endings. After a few elections, a command gets no benefit of the doubt for them.
+        is_doubted = leader.raft.current_term >= command.term + ELECTIONS_EXCUSED
+        if is_doubted and limit_ns < snapshot_ns and self._ended_ns(name, joined_ns or math.inf) <= snapshot_ns:
+            return ""
         if due_ns > limit_ns:
             return "it has not been due for that long"
         if self._ended_ns(name) <= limit_ns:

@@ -241,6 +241,8 @@ RARE = {
     "health hides a command that is turned away": _features("clients.burst", 0, lacking="resource", **_CHEAP_LOG),
     "each further attempt counts as progress": _features("resource.partly-broken", stall_after_s=2),
     "a backlog that drains counts as stalled": _features("clients.burst", 8, rate=10, stall_after_s=2),
-    "the time of a pause counts towards a stall": _features("operator.pause", stall_after_s=2, think_ms=300),
+    "the time of a pause counts towards a stall": _features(
+        "operator.pause", 3, stall_after_s=1, resources="keyed", delay_spread_us=60_000
+    ),
     "commands behind scheduled ones keep out due rows": _features("clients.rows", max_pending=8),
 }

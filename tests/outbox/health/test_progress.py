@@ -279,7 +279,8 @@ def test_backlog_that_drains_raises_no_alarm(lanes, voters, snapshot):
         assert shop.alarms() == []
 
 
-def test_backlog_that_has_outlasted_many_leaders_raises_no_alarm_after_a_snapshot():
+@pytest.mark.parametrize("archived", [False, True])
+def test_backlog_that_has_outlasted_many_leaders_raises_no_alarm_after_a_snapshot(archived):
     with Shop(interval_ns=2 * S) as shop:
         shop.active_leader()
         shop.order(*map(str, range(20)))
@@ -287,7 +288,7 @@ def test_backlog_that_has_outlasted_many_leaders_raises_no_alarm_after_a_snapsho
             shop.advance(3)
             shop.replace_leader()
         shop.advance(3)
-        shop.until(lambda: shop.leader().machine.ended)
+        shop.until(lambda: bool(shop.leader().machine.ended) is not archived, within_s=20)
         shop.replace_leader(snapshot=True)
         assert (shop.stalled(), shop.alarms()) == ([], [])
 
