@@ -68,6 +68,7 @@ _VARIABLES = {
 }
 """The environment variables that supply defaults. asyncpg itself reads those for user, password and database."""
 _HOST_AND_PORT = re.compile(r"(?:\[([^\]]*)\]|([^:/]*))(?::([0-9]*))?")
+_SOCKET_AND_PORT = re.compile(r"^(/[^:,]*):([0-9]+)$")
 
 
 class UnusableUrl(Exception):
@@ -115,7 +116,7 @@ def parse(url: str) -> dict[str, str]:
 
 
 def _query(text: str, *, by_sqlalchemy: bool) -> dict[str, str]:
-    query: dict[str, str] = {}
+    given: dict[str, list[str]] = {}
     for pair in filter(None, text.split("&")):
         name, separator, value = pair.partition("=")
         if not separator:
@@ -123,14 +124,24 @@ def _query(text: str, *, by_sqlalchemy: bool) -> dict[str, str]:
         # A plus sign is ambiguous: libpq reads it literally, but libraries that build URLs write it for a space.
         value = unquote(value) if name in _SUPPORTED and not by_sqlalchemy else unquote_plus(value)
         name = _RENAMED.get(name) or unquote(name)
-        if name.lower() in _OF_FRAMEWORKS:
-            continue
-        query[name] = f"{query[name]},{value}" if by_sqlalchemy and name == "host" and name in query else value
+        if name.lower() not in _OF_FRAMEWORKS:
+            given.setdefault(name, []).append(value)
+    query = {name: values[-1] for name, values in given.items()} | _repeated_hosts(given)
     switches = [query.pop(name) for name in ("ssl", "requiressl", "ssl_require") if name in query]
     if modes := list(filter(None, [query.get("sslmode"), *(_SSL_SWITCH.get(each.lower(), each) for each in switches)])):
         # Of several ways to ask for TLS, the strictest counts. An unknown one is kept, so that it is refused.
         query["sslmode"] = max(modes, key=lambda mode: (*_SSL_MODES, mode).index(mode))
     return query
+
+
+def _repeated_hosts(given: Mapping[str, list[str]]) -> dict[str, str]:
+    """Turn SQLAlchemy's repeated ``host`` and ``port`` into libpq's lists. libpq itself would keep only the last."""
+    hosts = given.get("host", [])
+    lists = {}
+    if len(hosts) > 1:
+        lists["host"] = ",".join(_SOCKET_AND_PORT.sub(r"[\1]:\2", each) for each in hosts)
+    count = ",".join(hosts).count(",") + 1
+    return lists | {name: ",".join(given[name]) for name in ("hostaddr", "port") if len(given.get(name, ())) == count}
 
 
 def with_defaults(given: Mapping[str, str]) -> dict[str, str]:
