@@ -2,6 +2,8 @@
 
 Other programs execute the functions with the privileges of the schema's owner, so the search path is fixed (manual,
 Writing SECURITY DEFINER Functions Safely).
+
+``SCHEMA`` is part of the application's migrations, so it must have no percent sign. See ``application/migrations.py``.
 """
 
 from __future__ import annotations
@@ -86,7 +88,7 @@ CREATE TRIGGER latch_all BEFORE TRUNCATE ON fencepost.modes FOR EACH STATEMENT E
 CREATE FUNCTION fencepost.guard() RETURNS trigger LANGUAGE plpgsql {_SAFE} AS $guard$
 DECLARE
     low boolean := coalesce(current_setting('fencepost.low', true) = txid_current()::text, false);
-    relation text := format('%I.%I', TG_TABLE_SCHEMA, TG_TABLE_NAME);
+    relation text := quote_ident(TG_TABLE_SCHEMA) || '.' || quote_ident(TG_TABLE_NAME);
 BEGIN
     IF TG_ARGV[1] = 'observe' THEN
         INSERT INTO fencepost.unfenced VALUES (TG_ARGV[0], relation, session_user,
@@ -94,12 +96,12 @@ BEGIN
         RETURN NULL;
     END IF;
     IF low THEN
-        RAISE EXCEPTION 'fencepost: STALE_LEADER: % of % shows another token than resource % has accepted',
-            TG_OP, relation, TG_ARGV[0] USING ERRCODE = '{STALE}';
+        RAISE SQLSTATE '{STALE}' USING MESSAGE = concat('fencepost: STALE_LEADER: ', TG_OP, ' of ', relation,
+            ' shows another token than resource ', TG_ARGV[0], ' has accepted');
     END IF;
-    RAISE EXCEPTION 'fencepost: TOKEN_MISSING: % of % shows no token, and resource % enforces its fence',
-        TG_OP, relation, TG_ARGV[0]
-        USING ERRCODE = '{TOKEN_MISSING}', HINT = 'Submit it as a command, or call fencepost.show_token first.';
+    RAISE SQLSTATE '{TOKEN_MISSING}' USING MESSAGE = concat('fencepost: TOKEN_MISSING: ', TG_OP, ' of ', relation,
+            ' shows no token, and resource ', TG_ARGV[0], ' enforces its fence'),
+        HINT = 'Submit it as a command, or call fencepost.show_token first.';
 END $guard$;
 REVOKE ALL ON FUNCTION fencepost.guard() FROM PUBLIC;
 -- Lets another program write under a token that an effect has given it. The fence row stays locked until the
@@ -115,8 +117,8 @@ BEGIN
         RETURN;
     END IF;
     IF EXISTS (SELECT 1 FROM fencepost.modes WHERE modes.resource = $1 AND modes.mode = 'enforce') THEN
-        RAISE EXCEPTION 'fencepost: STALE_LEADER: resource % has accepted another token than %.%', $1, $3, $4
-            USING ERRCODE = '{STALE}';
+        RAISE SQLSTATE '{STALE}' USING MESSAGE =
+            concat('fencepost: STALE_LEADER: resource ', $1, ' has accepted another token than ', $3, '.', $4);
     END IF;
     PERFORM set_config('fencepost.low', txid_current()::text, true);
 END $show$;

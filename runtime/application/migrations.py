@@ -1,6 +1,9 @@
 """Lets SQLAlchemy, Alembic and Django create a source's tables and the ledger, so that nodes need no right to do so.
 
 The tables are not described as ``Table`` objects or models, which could not hold their triggers.
+
+The statements for PostgreSQL have no percent sign. SQLAlchemy doubles it for some drivers, even if it only prints the
+statement, and then no driver takes the second one out.
 """
 
 from __future__ import annotations
@@ -25,7 +28,8 @@ ROW_TABLES = ("fencepost_outbox", "fencepost_kept", "fencepost_endings")
 DROP_TABLES = [f"DROP TABLE IF EXISTS {table}" for table in dict.fromkeys(TABLES + ROW_TABLES)]
 DIALECTS = {"sqlite": "..sources.sqlite", "postgresql": "..sources.postgres_schema"}
 _IF_PERMITTED = """DO $permitted$ BEGIN EXECUTE $statement${}$statement$;
-EXCEPTION WHEN insufficient_privilege THEN RAISE WARNING 'fencepost has no ledger for database handlers: %', SQLERRM;
+EXCEPTION WHEN insufficient_privilege THEN
+    RAISE WARNING USING MESSAGE = 'fencepost has no ledger for database handlers: ' || SQLERRM;
 END $permitted$"""
 """The ledger has a schema of its own. A role that may not create one can still migrate the source's tables."""
 _CALL = re.compile(r"^[^#\n]*\badd_tables\(\s*op\b(?:,\s*version=(\d+))?", re.MULTILINE)

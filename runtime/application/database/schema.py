@@ -31,14 +31,14 @@ PERFORM pg_advisory_xact_lock({postgres.SCHEMA_LOCK});
 IF NOT EXISTS ({FIND_TABLES}) THEN
 EXECUTE $tables${postgres.SCHEMA}{guard_tables.SCHEMA}{postgres.WRITE_FORMAT}$tables$;
 FOR creator IN {_GROUPS} LOOP
-    EXECUTE format('{GRANTS.format(role="%1$s")}', creator);
+    EXECUTE '{GRANTS.format(role="' || creator || '")}';
 END LOOP;
 END IF;
 END $ledger$"""
 
 
 def statements(dialect: str) -> list[str]:
-    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``. It may contain percent signs."""
+    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``."""
     if dialect == "sqlite":
         return [*sqlite.SCHEMA, *guard.SCHEMA, sqlite.WRITE_FORMAT.replace("?", str(sqlite.SCHEMA_VERSION))]
     return [_ON_POSTGRES]

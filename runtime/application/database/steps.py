@@ -86,10 +86,9 @@ class LedgerSteps:
     def install(self) -> Steps[None]:
         """Create the tables, unless they exist."""
         if self._sqlite:
-            for statement in schema.statements("sqlite"):
-                yield statement, ()
+            yield from self.one_by_one(schema.statements("sqlite"))
         elif not (yield schema.FIND_TABLES, ()):
-            # The statement travels as a value, because drivers differ on percent signs.
+            # The statement travels as a value, because drivers differ on what they take for a placeholder.
             yield "SELECT set_config('fencepost.script', ?, true) IS NULL", schema.statements("postgresql")
             yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
         [(found,)] = yield self._tables.READ_FORMAT, ()
