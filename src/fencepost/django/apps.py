@@ -4,8 +4,10 @@ from typing import ClassVar
 
 from django.apps import AppConfig
 from django.conf import settings
+from django.db.models.signals import post_migrate, pre_migrate
 
 from ..runtime.application import hosts
+from .syncdb import create_tables
 
 
 class FencepostConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
@@ -15,6 +17,8 @@ class FencepostConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
     """The name of each database, before a test run replaces it."""
 
     def ready(self) -> None:
+        for signal in (pre_migrate, post_migrate):
+            signal.connect(create_tables, sender=self)
         for alias, database in settings.DATABASES.items():  # A test that changes INSTALLED_APPS calls this again.
             self.database_names.setdefault(alias, str(database.get("NAME", "")))
         if hosts.is_reloader_parent():  # This process never imports wsgi.py.
