@@ -81,6 +81,25 @@ call_command("flush", interactive=False)
 cursor.execute(f"SELECT resource FROM {fence}")
 print(cursor.fetchall())
 """
+SYNCDB = """from django.core.management import call_command
+from django.db import connection
+for command in ("migrate", "flush --no-input", "migrate auth --run-syncdb", "migrate --run-syncdb"):
+    call_command(*command.split(), verbosity=0)
+    print("fencepost_outbox" in connection.introspection.table_names())
+"""
+OWN_FLUSH = """from {base} import Command as Base
+class Command(Base):
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
+        parser.add_argument("--say")
+    def handle(self, **options):
+        print(options["say"])
+        options["interactive"] = False
+        {body}
+"""
+OWN_OPTION = """from django.core.management import call_command
+call_command("flush", say="the project's own")
+"""
 IN_A_FILE_AND_ON_A_SERVER = ["file", pytest.param("postgres", marks=pytest.mark.endure)]
 
 
@@ -116,6 +135,45 @@ def test_each_test_runs_its_own_commands_and_none_of_the_development_database(ma
     assert "Found 3 test" in manage("test", "--noinput")
     manage("flush", answer="no")
     assert "[('of development',)]" in manage("shell", "-c", ROWS)
+
+
+def add_settings(folder, text):
+    with (folder / "settings.py").open("a") as file:
+        print(text, file=file)
+
+
+@pytest.mark.parametrize("kind", ["memory", pytest.param("postgres", marks=pytest.mark.endure)])
+@pytest.mark.parametrize(
+    "setting", ['DATABASES["default"]["TEST"] = {"MIGRATE": False}', 'MIGRATION_MODULES = {"fencepost": None}']
+)
+def test_tests_without_migrations_have_the_tables(manage, tmp_path, setting):
+    add_settings(tmp_path, setting)
+    assert "Found 3 test" in manage("test", "--noinput")
+
+
+@pytest.mark.parametrize("kind", ["file"])
+def test_without_migrations_the_tables_are_created_only_if_those_of_models_are(manage, tmp_path):
+    manage("migrate", "fencepost", "zero")
+    add_settings(tmp_path, 'MIGRATION_MODULES = {"fencepost": None, "auth": None}')
+    assert manage("shell", "-c", SYNCDB).split()[-4:] == ["False", "False", "False", "True"]
+
+
+@pytest.mark.parametrize("kind", ["file"])
+@pytest.mark.parametrize(
+    ("base", "body", "is_flushed"),
+    [
+        ("django.core.management.commands.flush", "pass", False),
+        ("django.core.management.commands.flush", "super().handle(**options)", True),
+        ("django.core.management.commands.check", "pass", False),
+        ("fencepost.django.management.commands.flush", "super().handle(**options)", True),
+    ],
+)
+def test_flush_of_the_project_runs_and_decides(manage, tmp_path, base, body, is_flushed):
+    (commands := tmp_path / "shop/management/commands").mkdir(parents=True)
+    (commands / "flush.py").write_text(OWN_FLUSH.format(base=base, body=body))
+    add_settings(tmp_path, 'INSTALLED_APPS += ["shop"]')
+    printed = manage("shell", "-c", "import tests; tests.enqueue('waiting')\n" + OWN_OPTION + ROWS)
+    assert (printed.count("the project's own"), "waiting" not in printed) == (1, is_flushed)
 
 
 @pytest.mark.parametrize("kind", IN_A_FILE_AND_ON_A_SERVER)
