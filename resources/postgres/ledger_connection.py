@@ -9,7 +9,7 @@ from ...base.logs import get_logger
 from ..common.errors import misconfigured
 from ..common.sql.ledger import check_format, schema_error
 from ..common.tls import TlsFiles
-from . import tables
+from . import sharing, tables
 from .connection import PostgresBounds, PostgresConnection, Session
 from .errors import sqlstate
 from .guard_tables import FORMAT as GUARD_FORMAT
@@ -41,7 +41,7 @@ class LedgerConnection(PostgresConnection):
         self._lanes_ordered = lanes_ordered
 
     async def _prepare(self, connection: Any) -> None:
-        await connection.execute(f"{self._begin}; SELECT pg_advisory_xact_lock({tables.SCHEMA_LOCK})")
+        await connection.execute(f"{self._begin}; SELECT pg_advisory_xact_lock({tables.SCHEMA_LOCK}); {sharing.ACCEPT}")
         if await connection.fetchval(tables.HAS_TABLES):
             check_format(self._name, self.place, await connection.fetchval(tables.READ_FORMAT), GUARD_FORMAT)
             await self._add_replica_identities(Session(connection, direct=False))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....resources.postgres import guard_tables
+from ....resources.postgres import guard_tables, sharing
 from ....resources.postgres import tables as postgres
 from ....resources.sqlite import guard
 from ....resources.sqlite import tables as sqlite
@@ -14,34 +14,22 @@ GRANTS = (
 FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'format'"
 """Unlike ``to_regclass``, it does not make the session remember an absence while another one creates the tables."""
 
-_GROUPS = """SELECT DISTINCT grantee::regrole FROM (
-        SELECT coalesce(datacl, acldefault('d', datdba)) FROM pg_database WHERE datname = current_database()
-        UNION ALL SELECT coalesce(nspacl, acldefault('n', nspowner)) FROM pg_namespace WHERE nspname = 'fencepost'
-    ) AS lists (list), aclexplode(list)
-    WHERE privilege_type = 'CREATE' AND grantee <> 0 AND pg_has_role(grantee, 'USAGE')
-        AND current_setting('is_superuser') = 'off'"""
-"""The roles from which this login has the right to create the ledger.
 
-A table belongs to the login that creates it. Any other login of such a role could have been the first, so all of them
-get the use of the tables. A superuser counts as a member of every role, and therefore grants nothing.
-"""
-
-_ON_POSTGRES = f"""DO $ledger$ DECLARE creator regrole; BEGIN
+def statements(dialect: str, *, in_migration: bool = False) -> list[str]:
+    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``."""
+    if dialect == "sqlite":
+        return [*sqlite.SCHEMA, *guard.SCHEMA, sqlite.WRITE_FORMAT.replace("?", str(sqlite.SCHEMA_VERSION))]
+    block = f"""DO $ledger$ DECLARE creator regrole; BEGIN
 PERFORM pg_advisory_xact_lock({postgres.SCHEMA_LOCK});
 IF NOT EXISTS ({FIND_TABLES}) THEN
+{sharing.OFFER if in_migration else ""}
 EXECUTE $tables${postgres.SCHEMA}{guard_tables.SCHEMA}{postgres.WRITE_FORMAT}$tables$;
-FOR creator IN {_GROUPS} LOOP
+FOR creator IN {sharing.creators("current_user", schema_is_new="true")} LOOP
     EXECUTE '{GRANTS.format(role="' || creator || '")}';
 END LOOP;
 END IF;
 END $ledger$"""
-
-
-def statements(dialect: str) -> list[str]:
-    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``."""
-    if dialect == "sqlite":
-        return [*sqlite.SCHEMA, *guard.SCHEMA, sqlite.WRITE_FORMAT.replace("?", str(sqlite.SCHEMA_VERSION))]
-    return [_ON_POSTGRES]
+    return [block]
 
 
 def forgetting(dialect: str, clusters: str) -> dict[str, str]:
