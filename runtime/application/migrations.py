@@ -9,7 +9,7 @@ statement, and then no driver takes the second one out.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache, partial
 from importlib import import_module
 from importlib.util import find_spec
@@ -32,7 +32,9 @@ EXCEPTION WHEN insufficient_privilege THEN
     RAISE WARNING USING MESSAGE = 'fencepost has no ledger for database handlers: ' || SQLERRM;
 END $permitted$"""
 """The ledger has a schema of its own. A role that may not create one can still migrate the source's tables."""
-_CALL = re.compile(r"^[^#\n]*\badd_tables\(\s*op\b(?:,\s*version=(\d+))?", re.MULTILINE)
+_CREATION = re.compile(
+    r"^[^#\n]*\b(?:add_tables\(\s*op\b(?:,\s*version=(\d+))?|CREATE TABLE [^(]*fencepost_outbox\b)", re.MULTILINE
+)
 _SCHEMAS = ("fencepost", "fencepost_scopes")
 """In PostgreSQL, these hold the tables of ledgers and guards. In SQLite, those have the prefix ``fencepost_``."""
 
@@ -42,7 +44,8 @@ def add_tables(target: object, *, version: int = 1) -> None:
 
     Alembic's autogenerate then leaves every table of fencepost alone. Unless a migration already has at least this
     ``version`` of the tables, it writes ``add_tables(op, version=N)``, which creates whatever is missing. Version 2
-    came with 0.5.0, and version 3 with 0.6.0. ``drop_all`` drops the source's tables.
+    came with 0.5.0, and version 3 with 0.6.0. With version 1, ``alembic check`` accepts tables of any origin.
+    ``drop_all`` drops the source's tables.
     Raises :class:`ConfigurationError`.
     """
     from sqlalchemy import DDL, event, inspect
@@ -98,7 +101,8 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
         script += source.STAMP_MIGRATION if fence and "serial" not in fence else ""
     wrapper = _IF_PERMITTED if dialect == "postgresql" else "{}"
     endings = source.ENDINGS_MIGRATION.removesuffix(";\n")
-    return [*filter(None, script.split(";\n")), endings, *map(wrapper.format, ledger.statements(dialect))]
+    of_ledger = map(wrapper.format, ledger.statements(dialect, in_migration=True))
+    return [*filter(None, script.split(";\n")), endings, *of_ledger]
 
 
 def _columns(connection: Any, table: str) -> list[str]:
@@ -113,14 +117,22 @@ def _columns(connection: Any, table: str) -> list[str]:
 def _migrated_version(context: Any) -> int:
     """The version of the tables that the project's migrations create, or 0.
 
-    The database cannot tell that, because ``fencepost dev`` creates the tables too.
+    The database cannot tell that, because ``fencepost dev`` creates the tables too. The migrations cannot always tell
+    it either, since they may run ``create_all`` or a file of SQL. In that case a new revision gets the call, which is
+    harmless if the tables exist, but a mere comparison takes them for version 1.
     """
     if not all(_columns(context.connection, table) for table in TABLES):
         return 0
     if (scripts := context.migration_context.script) is None:
         return VERSION  # The caller only compares its models with a database.
     texts = [Path(each.path).read_text("latin-1") for each in scripts.walk_revisions()]
-    return max((int(number or 1) for text in texts for number in _CALL.findall(text)), default=0)
+    versions = [int(number or 1) for text in texts for number in _CREATION.findall(text)]
+    return max(versions, default=0 if _writes_revision(context.opts) else 1)
+
+
+def _writes_revision(options: Mapping[str, Any]) -> bool:
+    """``alembic check`` prepares a revision too, and differs only in the function that it gives the environment."""
+    return "revision_context" in options and not getattr(options.get("fn"), "__qualname__", "").startswith("check.")
 
 
 @cache
