@@ -58,7 +58,7 @@ class AttemptTransaction:
         ledger, leader, attempt = self.ledger, self.leader, self.attempt
         try:
             async with ledger.transaction() as self.opened:
-                outcome = await self.opened.admit(leader, attempt, call.deadline - time.monotonic())
+                outcome = await self.opened.admit(leader, attempt, call.deadline - time.monotonic(), ledger.role)
                 if outcome is None:
                     outcome = succeeded(call.encode(await self.opened.lend(call.invoke)))
                     await self.opened.record(leader, attempt, outcome.result)

@@ -59,6 +59,8 @@ class DatabaseLedger:
     def __init__(self, name: str, connect: Callable[[], Any], threads: int, *, awaits: bool) -> None:
         self.awaits = awaits
         self.is_sqlite = False
+        self.role = "none"
+        """On PostgreSQL, the setting ``role`` in the ledger's own transactions, which no hook surrounds."""
         self.warning = ""
         """Why the guarantee is weaker than it should be. Readable from any thread."""
         self.claimed: Leader | None = None
@@ -197,6 +199,7 @@ class DatabaseLedger:
         async with self.transaction() as opened:
             await opened.run(LedgerSteps.prepare)
             await opened.run(LedgerSteps.install)
+            self.role = await opened.run(LedgerSteps.role)
             unsafe = opened.is_sqlite and await opened.run(lambda _: never_syncs())
         if unsafe and not self.warning:
             _log.warning("commits_not_synced", resource=self._name, reason=NEVER_SYNCED)

@@ -19,6 +19,7 @@ from ....resources.postgres.connection import PostgresBounds
 from ....resources.postgres.guard_tables import PASS
 from ....resources.postgres.tables import DURABLE, LOCK_FIRST_FENCE
 from ....resources.python.runner import Leader
+from . import roles
 
 MUST_NOT_COMMIT = "a handler must not commit or roll back"
 _FORBID_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
@@ -36,11 +37,13 @@ NO_LONG_WAITS = f"""SELECT ({DURABLE}) AS durable, {_IDLE.format(_BOUNDS.idle_ns
 _PLAIN = re.compile(r"[A-Za-z0-9 _./:@#+=-]*")
 
 
-def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: float) -> list[str]:
+def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: float, role: str) -> list[str]:
     """Write a record without a result, if the token is the fence's, the command is new, and its lane is not past it.
 
     The record has a statement of its own, which sees what was committed during the wait for the lock. Above READ
     COMMITTED it does not, but then a write that conflicts with such a commit fails, and the attempt is repeated.
+
+    If the script gives no row, the transaction is left in ``role``, which is the ledger's.
     """
     # The server ends the transaction of a frozen process soon after its attempt has timed out.
     limit_ms = min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1)
@@ -52,17 +55,31 @@ def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: f
         is_next = f"(incarnation, log_index) < ({leader.token.incarnation:d}, {attempt.index:d})"
         record = f"WITH lane AS ({touch} RETURNING {is_next}) {record} AND (TABLE lane)"
     lock = LOCK_FIRST_FENCE.replace("$1", _text(lock_key(resource, attempt)))
-    return [settings, lock, _FORBID_COMMIT, f"{record} ON CONFLICT (operation_id, resource) DO NOTHING RETURNING 1"]
+    record += f" ON CONFLICT (operation_id, resource) DO NOTHING RETURNING {roles.BACK_TO_HOOKS}"
+    return [settings, roles.leave_hooks(_text(role)), lock, _FORBID_COMMIT, record]
 
 
-def after_handler(resource: str, leader: Leader, attempt: Attempt, result: bytes) -> list[str]:
-    """Write the result and the lane's position, and lock the fence if it still has the token."""
+def after_handler(
+    resource: str, leader: Leader, attempt: Attempt, result: bytes, role: str, *, lent_idle: bool
+) -> list[str]:
+    """Write the result and the lane's position, and lock the fence if it still has the token.
+
+    If the script gives no row, the transaction is left in ``role``, which is the ledger's.
+    """
     record = _write_record(resource, leader, attempt, result)
     writes = [f"{record} ON CONFLICT (operation_id, resource) DO UPDATE SET result = excluded.result"]
     if attempt.lane:
         lane = _write_lane(resource, attempt, leader.token.incarnation, attempt.index)
         writes.append(f"{lane} incarnation = excluded.incarnation, log_index = excluded.log_index")
-    return [ALLOW_COMMIT, *writes, NO_LONG_WAITS, f"SELECT 1 {_from_fence(resource, leader)} FOR SHARE"]
+    hold_fence = f"SELECT {roles.BACK_TO_HANDLER} FROM (SELECT {_from_fence(resource, leader)} FOR SHARE) AS held"
+    return [ALLOW_COMMIT, roles.leave_handler(_text(role), lent_idle=lent_idle), *writes, NO_LONG_WAITS, hold_fence]
+
+
+def withhold_result(resource: str, attempt: Attempt, role: str) -> list[str]:
+    """Make the record unfinished again, after :func:`after_handler`."""
+    write = f"""UPDATE fencepost.operations SET result = {_bytes(b"")}
+    WHERE operation_id = {_text(attempt.operation_id)} AND resource = {_text(resource)}"""
+    return [roles.leave_handler(_text(role), lent_idle=False), write, f"SELECT {roles.BACK_TO_HANDLER}"]
 
 
 def lock_key(resource: str, attempt: Attempt | None) -> str:

@@ -23,7 +23,7 @@ from ....resources.common.ledger.records import check_fence, check_kept, check_r
 from ....resources.common.outcomes import Known, doubt, replay, superseded, waits
 from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
 from ....resources.common.sql.successes import check_primary, ids_of, lanes_of
-from ....resources.postgres import guard_tables
+from ....resources.postgres import guard_tables, sharing
 from ....resources.postgres import tables as postgres
 from ....resources.python.runner import Leader
 from ....resources.sqlite import guard
@@ -84,15 +84,20 @@ class LedgerSteps:
             yield NO_LONG_WAITS, ()
 
     def install(self) -> Steps[None]:
-        """Create the tables, unless they exist."""
+        """Create the tables, or get the use of those that a migration has created."""
         if self._sqlite:
             yield from self.one_by_one(schema.statements("sqlite"))
-        elif not (yield schema.FIND_TABLES, ()):
+        elif (yield schema.FIND_TABLES, ()):
+            yield sharing.ACCEPT, ()
+        else:
             # The statement travels as a value, because drivers differ on what they take for a placeholder.
             yield "SELECT set_config('fencepost.script', ?, true) IS NULL", schema.statements("postgresql")
             yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
         [(found,)] = yield self._tables.READ_FORMAT, ()
         check_format(self._name, "its database", found, guard.FORMAT if self._sqlite else guard_tables.FORMAT)
+
+    def role(self) -> Steps[str]:
+        return "" if self._sqlite else str((yield "SELECT current_setting('role')", ())[0][0])
 
     def fence(self, lock: str = "") -> Steps[StoredFence | None]:
         rows = yield self._sql(self._tables.READ_FENCE + ("" if self._sqlite else lock), self._name)

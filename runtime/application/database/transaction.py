@@ -19,7 +19,7 @@ from ....resources.python.endings import printable
 from ....resources.python.runner import Leader
 from ....resources.sqlite.connection import primary_code
 from ...sources.drivers import Database, Steps, Work, run, run_async
-from . import durability, scripts
+from . import durability, roles, scripts
 from .connections import borrow, is_django, resolved
 from .scripts import MUST_NOT_COMMIT
 from .sending import send
@@ -45,11 +45,16 @@ class Transaction:
         """The driver's own connection, which Django and SQLAlchemy wrap."""
         self.is_sqlite = False
         self._attempt: Attempt | None = None
+        self._role = ""
         self._recorded: tuple[Attempt, bytes] | None = None
         self.withheld: tuple[Attempt, bytes] | None = None
         """A result that must be written after the commit, because that includes other databases."""
         self.inherited = is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and connection.in_transaction()
         """It was open already. An around hook may have prepared it, and would not prepare a second one."""
+        self._lent_idle = not is_instance(connection, "sqlalchemy", *_SQLALCHEMY) and (
+            is_django(connection) or _is_idle(connection)
+        )
+        """No statement of the application comes before ours. With SQLAlchemy, a listener can always send one."""
         self.rolled_back = False
         """The handler's SQL has ended the transaction, so its later statements may have committed by themselves."""
 
@@ -60,18 +65,24 @@ class Transaction:
     async def _execute(self, work: Work[T]) -> T:
         return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
 
-    async def admit(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
-        """Return the attempt's outcome if the ledger decides it, or None if its handler must be called."""
-        self._attempt = attempt
+    async def admit(self, leader: Leader, attempt: Attempt, timeout_s: float, role: str) -> AttemptOutcome | None:
+        """Return the attempt's outcome if the ledger decides it, or None if its handler must be called.
+
+        On PostgreSQL, the ledger's statements run as ``role``, whichever role a hook or the handler takes.
+        """
+        self._attempt, self._role = attempt, role
         if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
-        if not self.is_sqlite and await self._send(scripts.before_handler(self._resource, leader, attempt, timeout_s)):
+        if not self.is_sqlite and await self._send(
+            scripts.before_handler(self._resource, leader, attempt, timeout_s, role)
+        ):
             return None
         outcome = await self.run(LedgerSteps.begin, leader, attempt)
-        if self.is_sqlite and not outcome:
+        if not self.is_sqlite:
+            ending = [scripts.ALLOW_COMMIT, scripts.NO_LONG_WAITS] if outcome else []
+            await self._send([*ending, f"SELECT {roles.BACK_TO_HOOKS}"])
+        elif not outcome:
             await self.run(LedgerSteps.enter_sqlite)
-        elif outcome and not self.is_sqlite:
-            await self._send([scripts.ALLOW_COMMIT, scripts.NO_LONG_WAITS])
         return outcome
 
     async def lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
@@ -97,8 +108,9 @@ class Transaction:
             self.connection.validate_no_broken_transaction()
         elif self._driver is not self.connection:
             await self._execute(_describe)
+        script = scripts.after_handler(self._resource, leader, attempt, result, self._role, lent_idle=self._lent_idle)
         try:
-            holds_fence = await self._send(scripts.after_handler(self._resource, leader, attempt, result))
+            holds_fence = await self._send(script)
         except Exception as error:  # It is raised again.
             self.rolled_back = scripts.sqlstate(error) == scripts.NO_SUCH_CURSOR
             raise
@@ -201,9 +213,14 @@ class Transaction:
             raise RuntimeError(MUST_NOT_COMMIT)
 
     def _withhold_result(self, connection: Any) -> None:
-        if self._recorded:
-            attempt, _ = self.withheld = self._recorded
+        if not self._recorded:
+            return
+        attempt, _ = self.withheld = self._recorded
+        if self.is_sqlite:
             run(connection, lambda _: self._steps.write_result(attempt, UNFINISHED))
+        else:
+            script = scripts.withhold_result(self._resource, attempt, self._role)
+            run(connection, lambda _: self._steps.one_by_one(script))
 
     def _authorize(self, action: int, *_: object) -> int:
         return sqlite3.SQLITE_DENY if self._lent and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK

@@ -1,0 +1,60 @@
+"""Keeps the role and settings of a handler apart from those of the ledger, in one PostgreSQL transaction. No I/O.
+
+A handler or a hook may take a role that has no rights on the ledger, usually for row-level security. The ledger's
+statements therefore step out of that role, and back into it. The commit must find the handler's settings again, because
+deferred triggers run with them. Since scripts return no values, the settings are remembered in the transaction itself.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+
+_USER, _ROLE = "session_authorization", "role"
+_OTHERS = ("search_path", "statement_timeout")
+"""These could make a statement of the ledger fail too, or a trigger that the application has put on its tables."""
+_LENT, _LEFT = "fencepost.lent_", "fencepost.left_"
+"""The prefixes for the settings with which the handler got the transaction, and those with which it returned."""
+
+
+def _set(name: str, value: str) -> str:
+    return f"set_config('{name}', {value}, true)"
+
+
+def _remember(prefix: str) -> str:
+    return ", ".join(_set(prefix + name, f"current_setting('{name}')") for name in (_USER, _ROLE, *_OTHERS))
+
+
+def _recall(prefix: str, name: str) -> str:
+    """After a handler's RESET ALL the value is NULL, for which ``set_config`` takes the default."""
+    return f"nullif(current_setting('{prefix}{name}'), '')"
+
+
+def _return_to(prefix: str, role: str) -> str:
+    """Setting the user resets the role, so it comes first. A loop in SQL would cost the server twice as much."""
+    user = _recall(prefix, _USER)
+    others = ", ".join(_set(name, _recall(prefix, name)) for name in _OTHERS)
+    return f"CASE WHEN {user} <> session_user THEN {_set(_USER, user)} END, {_set(_ROLE, role)}, {others}"
+
+
+BACK_TO_HOOKS = _set(_ROLE, _recall(_LENT, _ROLE))
+BACK_TO_HANDLER = _return_to(_LEFT, _recall(_LEFT, _ROLE))
+"""Both are output columns. A statement that has them runs with the ledger's rights, which are checked at its start."""
+
+
+@cache
+def leave_hooks(role: str) -> str:
+    """A statement that takes the ledger's ``role``, given as SQL, before the handler is called."""
+    return f"SELECT {_remember(_LENT)}, {_set(_ROLE, role)}"
+
+
+@cache
+def leave_handler(role: str, *, lent_idle: bool) -> str:
+    """A statement that takes the ledger's ``role`` and settings after the handler has returned.
+
+    It also ends a handler's SET ROLE without LOCAL at the commit, or the connection's next user would inherit it. That
+    needs the session's earlier role, which may have been hidden by a SET LOCAL unless the connection was lent idle.
+    """
+    lent = _recall(_LENT, _ROLE)
+    is_known = "true" if lent_idle else f"{lent} = 'none'"
+    end_role = f"CASE WHEN {lent} <> current_setting('role') AND {is_known} THEN set_config('role', {lent}, false) END"
+    return f"SELECT {_remember(_LEFT)}, {end_role}, {_return_to(_LENT, role)}"
