@@ -40,6 +40,12 @@ _tasks: set[object] = set()
 class TransactionStep(Protocol):
     """The transaction of one attempt."""
 
+    @property
+    def needs_claim(self) -> bool: ...
+
+    async def claim(self) -> None:
+        """Runs before the hooks, because its commit would also end a transaction that a hook has prepared."""
+
     async def run(self, call: Call) -> AttemptOutcome:
         """Open it, await ``call.invoke(connection)``, advance to ``COMMITTING``, and commit. Runs inside the hooks."""
 
@@ -214,6 +220,16 @@ class Call:
         return end
 
     def _steps(self) -> Awaitable[Any]:
+        if self.transaction and self.transaction.needs_claim:
+            return self._claim_first(self.transaction)
+        return self._with_hooks()
+
+    async def _claim_first(self, transaction: TransactionStep) -> Any:
+        self.advance(Phase.OPENING)
+        await within((), None, transaction.claim, on_thread=self.threads is not None)
+        return await self._with_hooks()
+
+    def _with_hooks(self) -> Awaitable[Any]:
         self.advance(Phase.QUEUED)
         return within(self._hooks, self.context, self._within_hooks, on_thread=self.threads is not None)
 

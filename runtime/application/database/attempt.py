@@ -37,8 +37,14 @@ class AttemptTransaction:
         """Whether the handler's SQL has ended the transaction, so that its later statements may have committed."""
         return self.opened is not None and self.opened.rolled_back
 
+    @property
+    def needs_claim(self) -> bool:
+        return self.ledger.claimed != self.leader
+
+    async def claim(self) -> None:
+        await self.ledger.claim_for(self.leader, self.attempt)
+
     async def run(self, call: Call) -> AttemptOutcome:
-        await self.ledger.ensure_claimed(self.leader, self.attempt)
         for _ in range(CONFLICTS_MAX):
             try:
                 return await self._transact(call)

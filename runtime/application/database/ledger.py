@@ -178,10 +178,9 @@ class DatabaseLedger:
     def transaction(self) -> AbstractAsyncContextManager[Transaction]:
         return transaction(self._name, self._connect, awaits=self.awaits)
 
-    async def ensure_claimed(self, leader: Leader, attempt: Attempt) -> None:
+    async def claim_for(self, leader: Leader, attempt: Attempt) -> None:
         """Claim before this process's first attempt of a term, since the leader's claim reaches only one worker."""
-        if self.claimed != leader:
-            self._judged(await self._transact(LedgerSteps.claim, leader, [attempt]), leader, 1)
+        self._judged(await self._transact(LedgerSteps.claim, leader, [attempt]), leader, 1)
 
     async def leave_unfinished(self, leader: Leader, attempt: Attempt) -> None:
         """Try to record that the command may be partly applied, so that its handler is not called again."""

@@ -29,15 +29,15 @@ def _recall(prefix: str, name: str) -> str:
     return f"nullif(current_setting('{prefix}{name}'), '')"
 
 
-def _return_to(prefix: str, role: str) -> str:
-    """Setting the user resets the role, so it comes first. A loop in SQL would cost the server twice as much."""
+def _return_to(prefix: str, take_role: str) -> str:
+    """Setting the user resets the role, so it comes first."""
     user = _recall(prefix, _USER)
     others = ", ".join(_set(name, _recall(prefix, name)) for name in _OTHERS)
-    return f"CASE WHEN {user} <> session_user THEN {_set(_USER, user)} END, {_set(_ROLE, role)}, {others}"
+    return f"CASE WHEN {user} <> session_user THEN {_set(_USER, user)} END, {take_role}, {others}"
 
 
 BACK_TO_HOOKS = _set(_ROLE, _recall(_LENT, _ROLE))
-BACK_TO_HANDLER = _return_to(_LEFT, _recall(_LEFT, _ROLE))
+BACK_TO_HANDLER = _return_to(_LEFT, _set(_ROLE, _recall(_LEFT, _ROLE)))
 """Both are output columns. A statement that has them runs with the ledger's rights, which are checked at its start."""
 
 
@@ -54,7 +54,8 @@ def leave_handler(role: str, *, lent_idle: bool) -> str:
     It also ends a handler's SET ROLE without LOCAL at the commit, or the connection's next user would inherit it. That
     needs the session's earlier role, which may have been hidden by a SET LOCAL unless the connection was lent idle.
     """
-    lent = _recall(_LENT, _ROLE)
+    lent, left = _recall(_LENT, _ROLE), _recall(_LEFT, _ROLE)
     is_known = "true" if lent_idle else f"{lent} = 'none'"
-    end_role = f"CASE WHEN {lent} <> current_setting('role') AND {is_known} THEN set_config('role', {lent}, false) END"
-    return f"SELECT {_remember(_LEFT)}, {end_role}, {_return_to(_LENT, role)}"
+    end_role = f"CASE WHEN {lent} <> {left} AND {is_known} THEN set_config('role', {lent}, false) END"
+    take_role = f"{end_role}, {_set(_ROLE, role)}"
+    return f"SELECT {_remember(_LEFT)}, {_return_to(_LENT, take_role)}"

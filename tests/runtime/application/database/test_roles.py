@@ -95,13 +95,16 @@ async def test_next_handler_on_the_connection_does_not_inherit_a_role(bank):
 
 
 @using("postgres:psycopg")
-@pytest.mark.parametrize("statement", ["SET LOCAL ROLE tenant", "SET ROLE tenant"])
+@pytest.mark.parametrize(
+    "statement", ["SET LOCAL ROLE tenant", "SET ROLE tenant", "SET LOCAL SESSION AUTHORIZATION tenant"]
+)
 async def test_ledger_and_connection_keep_the_role_that_the_application_has_set(bank, statement):
     @contextmanager
     def lend():
         yield connection
 
-    url = bank.stack.enter_context(login_role(bank.server, "login", "NOINHERIT IN ROLE tenant, owner"))
+    rights = "SUPERUSER" if "SESSION" in statement else "NOINHERIT IN ROLE tenant, owner"
+    url = bank.stack.enter_context(login_role(bank.server, "login", rights))
     connection = bank.stack.enter_context(pytest.importorskip("psycopg").connect(url, autocommit=True))
     connection.execute("SET ROLE owner")
     bank.connect = lend
@@ -111,7 +114,8 @@ async def test_ledger_and_connection_keep_the_role_that_the_application_has_set(
 
 
 @using("postgres:session")
-async def test_role_of_a_hook_applies_to_the_handler_and_not_to_the_ledger(bank):
+@pytest.mark.parametrize("claims", ["in advance", "with its first attempt, as a second worker does"])
+async def test_role_of_a_hook_applies_to_the_handler_and_not_to_the_ledger(bank, claims):
     from sqlalchemy.orm import scoped_session
 
     session = bank.connect = scoped_session(bank.connect)
@@ -125,6 +129,8 @@ async def test_role_of_a_hook_applies_to_the_handler_and_not_to_the_ledger(bank)
 
     resource = await bank.resource(outbox=outbox)
     await resource._rule_out(OLD, "n1", attempt("b"))  # The next attempt then takes the steps instead of the script.
+    if claims != "in advance":
+        resource._runner.ledger.claimed = None
     outcomes = [await outcome_of(resource, attempt(name, number=2)) for name in "aab"]
     assert ([each.status for each in outcomes], committers(bank)) == ([SUCCEEDED] * 3, ["tenant"] * 2)
 
