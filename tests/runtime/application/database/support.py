@@ -57,6 +57,12 @@ def execute(connection, sql):
     return (connection if hasattr(connection, "execute") else connection.cursor()).execute(sql)
 
 
+def elsewhere(engine, session, sql):
+    from sqlalchemy import text
+
+    return session.execute(text(sql), bind_arguments={"bind": getattr(engine, "sync_engine", engine)})
+
+
 def pay(context, _, connection):
     yield execute(connection, f"INSERT INTO payments (id) VALUES ('{context.operation_id}')")
     return {"attempt": context.attempt}

@@ -14,7 +14,7 @@ from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.runtime.application.database import durability, ledger
 
 from ....servers.postgres import login_role
-from .support import Bank, attempt, execute, outcome_of, pay, single, using
+from .support import Bank, attempt, elsewhere, execute, outcome_of, pay, single, using
 
 SUCCEEDED = AttemptStatus.SUCCEEDED
 
@@ -133,12 +133,6 @@ REFUSED_AT_COMMIT = "UPDATE payments SET account = 'nobody'"
 @pytest.fixture
 async def books(bank, tmp_path):
     return await Bank(tmp_path / "books.db", stack=bank.stack).connected("session" + "+aiosqlite" * bank.awaits)
-
-
-def elsewhere(engine, session, sql):
-    from sqlalchemy import text
-
-    return session.execute(text(sql), bind_arguments={"bind": getattr(engine, "sync_engine", engine)})
 
 
 @with_sessions

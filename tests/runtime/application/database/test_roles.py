@@ -8,8 +8,7 @@ from fencepost import Outbox, StaleLeader
 from fencepost.outbox.resource import AttemptStatus
 
 from ....servers.postgres import login_role
-from .support import DRIVERS, OLD, attempt, execute, outcome_of, pay, using
-from .test_connections import elsewhere
+from .support import DRIVERS, OLD, attempt, elsewhere, execute, outcome_of, pay, using
 
 every_driver = using(*(each for each in DRIVERS if each.startswith("postgres")))
 SUCCEEDED = AttemptStatus.SUCCEEDED
