@@ -160,7 +160,8 @@ class Acceptor:
     def connect_locally(self) -> socket.socket | None:
         """Return a socket that is connected to this port without the network; None unless the port is listening.
 
-        This is for clients in the node's own process, and may be called on any thread.
+        This is for clients in the node's own process, and may be called on any thread. No other process can reach the
+        connection, so it has no TLS, and does not depend on the node's certificate.
         """
         if self._loop is None or self._loop.is_closed() or not self.sockets:
             return None
@@ -176,10 +177,12 @@ class Acceptor:
         task.add_done_callback(self._connecting.discard)
 
     async def _connect(self, accepted: socket.socket) -> None:
+        is_local = accepted.family == socket.AF_UNIX
+        make = self._make if is_local else self._protocol
         try:
-            if accepted.family != socket.AF_UNIX:
+            if not is_local:
                 accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await asyncio.get_running_loop().connect_accepted_socket(self._protocol, accepted)
+            await asyncio.get_running_loop().connect_accepted_socket(make, accepted)
         except OSError:  # The other end has already reset the connection.
             accepted.close()
 

@@ -72,8 +72,7 @@ async def dial(
     name, port = parse_address(address)
     async with asyncio.timeout(timeout_s):
         if (local := credentials._local_socket(address)) is not None:
-            connection = make()
-            return await _connect(connection, credentials._layer(connection, name), credentials, name, port, local)
+            return await _connect(make(), None, credentials, name, port, local)
         for target in await resolver.resolve(name, port):
             connection = make()
             layer = credentials._layer(connection, name)

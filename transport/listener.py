@@ -103,6 +103,8 @@ class ClientConnection(AcceptedConnection):
         """
         gate, tls = self._listener.gate, self._listener.tls
         caller = ANONYMOUS if gate is None else gate.authenticate(self.certificate, hello.token, hello.on_behalf_of)
+        if self.is_local and tls is not None:
+            caller = tls.own_principal()
         if caller == ANONYMOUS and tls is not None and not tls.allow_plain:
             raise Unauthenticated(
                 "a client certificate or a token is required", next_step="add --cert and --key, or --token-file"

@@ -12,7 +12,7 @@ from weakref import WeakSet
 from ...api.status import Tls
 from ...base.errors import TlsFailed, TransportError
 from ...base.logs import get_logger
-from ...base.principal import PEER, Certificate
+from ...base.principal import PEER, Certificate, Principal
 from .certificate import role_uri
 from .checks import DAY_S, authorities_of, chain_warnings, expiry_warning, handshake_in_memory
 from .contexts import WRONG_HOST_CODES, Files, explain
@@ -79,6 +79,10 @@ class NodeTls:
             self.sessions.add(layer)
 
         return ClientLayer(inner, loaded.client, None, check)
+
+    def own_principal(self) -> Principal:
+        """The node as a caller of its own port. It has no serial number, so no revocation applies to it."""
+        return Principal("certificate", self._node_id, (PEER,))
 
     def check_node(self, certificate: Certificate | None, node_id: str) -> None:
         """Raises :class:`TlsFailed` unless the certificate is that of ``node_id`` or, if that is empty, of any node."""
