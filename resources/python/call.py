@@ -25,7 +25,9 @@ from ...base.mailbox import Mailbox
 from ...outbox.resource import AttemptOutcome
 from .around import AroundHook, awaited, with_django_thread, within
 from .endings import CallEnd, Interrupted, NotStarted, Phase, printable
-from .handler import HandlerRecord, check_result
+from .generators import check_result
+from .handler import HandlerRecord
+from .hook_locals import seeing, values_here
 
 LOOP_POLL_S = 0.5
 """How often a thread that waits for the event loop checks that the loop still runs."""
@@ -66,6 +68,7 @@ ANY_TIME = StartBy(math.inf, "")
 class Call:
     """Create it on the mailbox's loop, :meth:`start` it, and await :meth:`answer`.
 
+    ``hook_locals()`` returns the thread-local objects that the hooks use.
     ``cleanup_s`` is how long the answer waits for a cancelled async function; by default, until that has ended.
     ``on_end`` is called on any thread when the call has really ended, while an exception still has its traceback.
     """
@@ -81,6 +84,7 @@ class Call:
         timeout_s: float,
         start_by: StartBy = ANY_TIME,
         hooks: Sequence[AroundHook] = (),
+        hook_locals: Callable[[], Sequence[threading.local]] = tuple,
         transaction: TransactionStep | None = None,
         cleanup_s: float | None = None,
         on_end: Callable[[Call, CallEnd], None] = lambda call, end: None,
@@ -90,7 +94,7 @@ class Call:
         self.threads = None if handler.on_loop else threads
         self.deadline = time.monotonic() + timeout_s
         self._handler, self._payload, self._hooks, self._start_by = handler, payload, hooks, start_by
-        self._mailbox, self._cleanup_s, self._on_end = mailbox, cleanup_s, on_end
+        self._mailbox, self._cleanup_s, self._on_end, self._hook_locals = mailbox, cleanup_s, on_end, hook_locals
         self._waiter: asyncio.Future[CallEnd] | None = None
         self._end: CallEnd | None = None
         self._timer = mailbox.loop.call_later(timeout_s, self._time_out, timeout_s)
@@ -113,12 +117,14 @@ class Call:
     # -- on the event loop --------------------------------------------------------------------------
 
     def start(self) -> None:
+        inherits = self.threads is None if self._handler.inherits_context is None else self._handler.inherits_context
+        variables = contextvars.copy_context() if inherits else contextvars.Context()
         if self.threads is None:
-            self._create_task(self._on_loop()).add_done_callback(self._ended)
+            variables.run(self._create_task, self._on_loop()).add_done_callback(self._ended)
             return
         with self._lock:
             try:
-                self._thread = self.threads.submit(contextvars.Context().run, self._on_thread)
+                self._thread = self.threads.submit(variables.run, self._on_thread)
             except RuntimeError as error:
                 # A pool that cannot start a thread raises, but leaves the work in its queue for another thread.
                 self.interruption = f"the process has no thread for the handler: {error}"
@@ -200,7 +206,7 @@ class Call:
             # A blocking driver's connection must stay on its thread.
             result = self._await_on_loop(result) if self.threads and not self.transaction else await awaited(result)
         if type(result) not in _JSON_TYPES:
-            check_result(result)
+            check_result(result, self._handler.function, self.context)
         return result
 
     def encode(self, result: Any) -> Any:
@@ -250,7 +256,7 @@ class Call:
 
     def _await_on_loop(self, work: Awaitable[Any]) -> Any:
         """A plain decorator has returned its async function's coroutine. The hooks stay open on this thread."""
-        done, loop = threading.Event(), self._mailbox.loop
+        done, loop, values = threading.Event(), self._mailbox.loop, values_here(self._hook_locals())
 
         def ended(_: object) -> None:
             if inspect.iscoroutine(work):
@@ -258,7 +264,7 @@ class Call:
             done.set()
 
         def start() -> None:
-            task = self._create_task(self._caught(lambda: with_django_thread(awaited(work))))
+            task = self._create_task(self._caught(lambda: with_django_thread(seeing(values, awaited(work)))))
             task.add_done_callback(ended)
             if self.interruption:
                 task.cancel()

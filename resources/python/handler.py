@@ -5,12 +5,10 @@ from __future__ import annotations
 import importlib
 import inspect
 from collections.abc import Callable
-from contextlib import AsyncContextDecorator, ContextDecorator
 from dataclasses import dataclass
 from typing import Any
 
 from ...base import values
-from ...base.errors import ConfigurationError
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent
 from ...outbox.resource import Found
 from ...outbox.state.codec import OMITTED_RESULT
@@ -42,6 +40,8 @@ class HandlerRecord:
     decode: Callable[[bytes], Any] | None = None
     """Makes the second argument from the payload. None if the function takes only a context."""
     encode: Callable[[Any, Any], Any] = lambda context, result: result
+    inherits_context: bool | None = None
+    """Whether a call starts with a copy of its host's context variables. If None, only a call on the loop does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,11 @@ class PythonEffect:
 
     def _record(self, function: Handler, *, is_query: bool = False) -> HandlerRecord:
         encode = self._lookup if is_query else self._encode
-        return HandlerRecord(function, self._on_loop(function), self.timeout_ns / 1e9, self._decode, encode)
+        on_loop, timeout_s = self._on_loop(function), self.timeout_ns / 1e9
+        return HandlerRecord(function, on_loop, timeout_s, self._decode, encode, self._inherits_context())
+
+    def _inherits_context(self) -> bool | None:
+        return None
 
     def _required_fields(self) -> list[str]:
         return []
@@ -91,27 +95,6 @@ class PythonEffect:
 def is_async(function: Any) -> bool:
     """False for an async function behind a plain decorator, since the decorator may block, or run a loop of its own."""
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
-
-
-def check_callable(handler: Callable[..., Any]) -> None:
-    """Raise :class:`ConfigurationError` for a generator, whose command would succeed although none of its code ran."""
-    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise _is_a_generator(repr(handler))
-
-
-def check_result(result: Any) -> None:
-    """As :func:`check_callable`. Only the result shows whether a decorator has run a generator, or just passed it on.
-
-    A generator expression is accepted, because the function that returned it has run.
-    """
-    if isinstance(result, (ContextDecorator, AsyncContextDecorator)):
-        result = getattr(result, "gen", None)
-    if (inspect.isgenerator(result) or inspect.isasyncgen(result)) and result.__name__ != "<genexpr>":
-        raise _is_a_generator(result.__qualname__)
-
-
-def _is_a_generator(name: str) -> ConfigurationError:
-    return ConfigurationError(f"the handler {name} is a generator", next_step="use return instead of yield")
 
 
 def load_handler(handler: str) -> Handler:

@@ -7,7 +7,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from ...base.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
@@ -24,7 +24,9 @@ from ..common.outcomes import replayed, succeeded, unknown, waits
 from .around import AroundHook
 from .call import ANY_TIME, Call, StartBy, TransactionStep
 from .endings import CallEnd, Interrupted, NotStarted, Phase, described, outcome_of, refusal_in
-from .handler import ClaimHook, HandlerRecord, PythonEffect, check_callable, is_async, load_handler
+from .generators import check_callable
+from .handler import ClaimHook, HandlerRecord, PythonEffect, is_async, load_handler
+from .hook_locals import locals_of
 from .live_calls import CallKey, LiveCalls
 
 OVERRUN_POLL_S = 0.02
@@ -77,6 +79,7 @@ class HandlerRunner:
         self._log = _log if log is None else log
         self._claim: HandlerRecord | None = None
         self._around: list[AroundHook] = []
+        self._hook_locals = cache(partial(locals_of, self._around))
         self._handlers: dict[str, HandlerRecord] = {}
         self._queries: dict[str, HandlerRecord] = {}
         self._threads: ThreadPoolExecutor | None = None
@@ -96,7 +99,7 @@ class HandlerRunner:
         if self._named_claim:
             claim = self._function(": claim hook", self._named_claim)
             self._claim = HandlerRecord(claim, is_async(claim), CLAIM_TIMEOUT_S)
-        self._around = [self._function(": around hook", each) for each in self._named_around]
+        self._around[:] = [self._function(": around hook", each) for each in self._named_around]
 
     def start(self) -> ThreadPoolExecutor:
         """Create the thread pool, whose threads start on demand. Safe to call twice."""
@@ -251,6 +254,7 @@ class HandlerRunner:
             timeout_s=timeout_s,
             start_by=start_by,
             hooks=self._around,
+            hook_locals=self._hook_locals,
             transaction=transaction,
             cleanup_s=self.cleanup_s,
             on_end=partial(self._ended, key),

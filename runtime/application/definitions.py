@@ -137,6 +137,9 @@ class _TypedEffect(PythonEffect):
     def _required_fields(self) -> list[str]:
         return required_fields(self.effect.payload)
 
+    def _inherits_context(self) -> bool | None:
+        return None if self.effect._outbox is None else self.effect._outbox._inherit_context
+
     def _on_loop(self, function: Handler) -> bool:
         return not self.threads or super()._on_loop(function)
 

@@ -17,7 +17,7 @@ from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane
 from ...resources.common.on_end import parse_states
-from ...resources.python.handler import check_result
+from ...resources.python.generators import check_result
 from ..embedding.enqueuing import add_command
 from ..embedding.protocols import ApplyContext
 from ..sources.drivers import run, run_async
@@ -165,10 +165,10 @@ class Effect(Generic[P, R]):
         if (function := self._function) is None:
             raise AssertionError(f"effect {self.name!r} has no function")
         if not inspect.iscoroutinefunction(function):
-            return lambda context, raw, *more: _plain(function(context, self._typed(raw), *more))
+            return lambda context, raw, *more: _plain(function(context, self._typed(raw), *more), function, context)
 
         async def execute(context: EffectContext, raw: Any, *more: Any) -> Any:
-            return _plain(await function(context, self._typed(raw), *more))
+            return _plain(await function(context, self._typed(raw), *more), function, context)
 
         return execute
 
@@ -231,9 +231,9 @@ def _checked_on_end(name: str, on_end: object) -> OnEnd:
         raise ConfigurationError(f"effect {name!r}: the states of on_end: {error}") from error
 
 
-def _plain(result: Any) -> Any:
+def _plain(result: Any, function: Callable[..., Any], context: EffectContext) -> Any:
     """Convert a handler's result to JSON values if possible. The effect has succeeded even if it is not."""
-    check_result(result)
+    check_result(result, function, context)
     try:
         return plain(result)
     except Exception:  # The conversion may execute the application's code. The runner reports its failure.

@@ -22,7 +22,7 @@ from ...outbox.state.codec import Command, check_command, with_metadata, with_tr
 from ...outbox.state.on_end import OnEnd
 from ...outbox.state.record import CommandRecord
 from ...outbox.status import Finding, Health, HealthState, Paused, Severity
-from ...resources.python.handler import check_callable
+from ...resources.python.generators import check_callable
 from ...transport.client.command import id_text
 from ..embedding.loops import OwnerLoop, on_owner_loop
 from ..embedding.submitting import Submissions
@@ -52,6 +52,9 @@ class Outbox(OutboxResources):
     cannot stall the node; ``"node"`` is the node's loop, for handlers that never block. You can also pass a loop that
     runs on another thread. Synchronous handlers always run in their resource's thread pool. The default is ``"own"``,
     except that ``async with Node.single(...)`` uses the application's loop.
+
+    With ``inherit_context=True``, handlers and queries start with a copy of the context variables of the code that
+    started the node, and with ``False`` they start with none. By default, only async functions get that copy.
     """
 
     _owner_loop: OwnerLoop | None = None

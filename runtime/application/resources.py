@@ -59,7 +59,8 @@ class _Host:
 class OutboxResources:
     """The base of :class:`Outbox`, which adds the definition of effects and the calls to a running node."""
 
-    def __init__(self, *, handlers_on: HandlerLoop = DEFAULT_LOOP) -> None:
+    def __init__(self, *, handlers_on: HandlerLoop = DEFAULT_LOOP, inherit_context: bool | None = None) -> None:
+        self._inherit_context = inherit_context
         self._runtime = None if handlers_on is DEFAULT_LOOP else runtime_on(handlers_on)
         self._sources: dict[str, dict[str, Any]] = {}
         self._attached: dict[str, Attached] = {}

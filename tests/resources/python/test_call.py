@@ -6,6 +6,7 @@ import contextvars
 import functools
 import gc
 import logging
+import os
 import sys
 import threading
 import weakref
@@ -127,6 +128,36 @@ async def async_steps(context, payload):
 async def test_generator_behind_a_decorator_without_wraps_does_not_succeed(open_python, shape, generator):
     outcome = await run(await open_python(shaped(shape, lambda context, payload: generator(context, 1))))
     assert (outcome.status, "is a generator" in outcome.error) == (AttemptStatus.UNKNOWN, True)
+
+
+class Decorator:
+    def __init__(self, function):
+        self.function = function
+
+    def __call__(self, *arguments):
+        return self.function(*arguments)
+
+
+@pytest.mark.parametrize(
+    "handler", [Decorator(steps), Decorator(Decorator(async_steps)), functools.partial(Decorator(steps))]
+)
+async def test_generator_behind_a_decorator_object_does_not_succeed(open_python, handler):
+    assert "is a generator" in (await run(await open_python(handler))).error
+
+
+@shapes
+@pytest.mark.parametrize(
+    "handler",
+    [
+        pytest.param(lambda context, payload: os.walk("."), id="library"),
+        pytest.param(lambda context, payload: steps(context, payload), id="given the context"),
+        pytest.param(lambda context, payload: async_steps(context, payload), id="async"),
+        pytest.param((lambda rows: lambda context, payload: rows(1, payload))(steps), id="from a closure"),
+        pytest.param(lambda context, payload: contextlib.contextmanager(steps)(1, 2), id="context manager"),
+    ],
+)
+async def test_handler_that_returns_the_generator_of_another_function_has_run(open_python, shape, handler):
+    assert (await run(await open_python(shaped(shape, handler)))).status is AttemptStatus.SUCCEEDED
 
 
 async def test_handler_that_returns_a_generator_expression_has_run(open_python):

@@ -58,6 +58,8 @@ TABLE = {
     "exit": ("in-doubt", "dead", 1),
     "stale": ("in-doubt", "dead", 1),
     "generator": ("in-doubt", "dead", 1),
+    "lazy": ("succeeded", "succeeded", 1),
+    "async-lazy": ("succeeded", "succeeded", 1),
     "undecodable": ("dead", "dead", 0),
     "hook-before": ("in-doubt", "dead", 0),
     "hook-after": ("in-doubt", "succeeded", 1),
@@ -83,8 +85,15 @@ class SelfClosing(sqlite3.Connection):
         self.close()
 
 
-def steps():
+def steps(*arguments):
     yield
+
+
+async def async_steps():
+    yield
+
+
+GENERATORS = {"generator": steps, "lazy": steps, "async-lazy": async_steps}
 
 
 class Application:
@@ -107,7 +116,7 @@ class Application:
     def act(self, job):
         if job.does in ERRORS:
             raise ERRORS[job.does](job.does)
-        return steps() if job.does == "generator" else job.does
+        return GENERATORS[job.does]() if job.does in GENERATORS else job.does
 
     def plain(self, context, job, *connection):
         self.counts[context.operation_id]["handler"] += 1
@@ -132,6 +141,10 @@ class Application:
         ran = count["handler"], count["hook"]
         return ran if ran == (count["cleaned"], count["left"]) else None
 
+    def as_decorator_of(self, function):
+        inner = self.awaiting if self.can_cancel else self.plain
+        return functools.update_wrapper(functools.partial(inner), function)
+
     def outbox(self, retry, timeout_s, concurrency):
         outbox, path = Outbox(), self.folder / "app.db"
         if self.host != "database":
@@ -146,7 +159,8 @@ class Application:
         inner = self.awaiting if self.can_cancel else self.plain
         handler = functools.wraps(inner)(lambda *given: inner(*given)) if self.shape == "decorated" else inner
         for name in (*TABLE, "waits"):
-            outbox.effect(name, resource="shop", payload=Job, timeout_s=timeout_s if name == "waits" else 30)(handler)
+            define = outbox.effect(name, resource="shop", payload=Job, timeout_s=timeout_s if name == "waits" else 30)
+            define(self.as_decorator_of(steps) if name == "generator" else handler)
         return outbox
 
     @asynccontextmanager
