@@ -37,7 +37,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.operator_requests import may_be_discarded, would_keep_cancel
 from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
-from ...outbox.state.revival import AMENDMENT_LEVEL, DISMISSED, REVIVAL_LEVEL, why_final
+from ...outbox.state.revival import AMENDMENT_LEVEL, DISMISSED, REVIVAL_LEVEL, may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...raft.core.entry import Entry, EntryKind
@@ -177,7 +177,10 @@ class CommandCalls:
             # commands, retrying the first may already have unblocked the others.
             reply(_body(command, "unchanged"), None)
         else:
-            raise _wrong(command, "it is not waiting for another attempt")
+            is_barred = overtaken_by(self.machine, command) or was_invalid(command.receipt)
+            revivable = may_be_revived(command, self.machine.level) and not is_barred
+            redrive = suggested("command redrive", command.operation_id) if revivable else ""
+            raise _wrong(command, "it is not waiting for another attempt", redrive)
 
     @serves(RedriveCommand)
     def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:

@@ -38,6 +38,20 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
     assert run("node", "start", FENCEPOST_CONFIG=f"{tmp_path}/n1.toml").exit_code == 8
 
 
+def test_check_config_takes_its_file_as_node_start_does(tmp_path):
+    path = tmp_path / "n1.toml"
+    path.write_text(GOOD)
+    check, file = ("node", "check-config"), str(path)
+    accepted = (
+        run(*check, "--config", file),
+        run(*check, FENCEPOST_CONFIG=file),
+        run(*check, file, FENCEPOST_CONFIG="x"),
+    )
+    assert [(each.exit_code, each.stdout.splitlines()[0]) for each in accepted] == [(0, f"{path}: ok")] * 3
+    for refused in (run(*check), run(*check, file, "--config", "other.toml")):
+        assert (refused.exit_code, "give one file" in refused.stderr) == (2, True)
+
+
 def test_check_config_accepts_a_valid_file_and_reports_mistakes(tmp_path: Path) -> None:
     path = tmp_path / "n1.toml"
     path.write_text(GOOD + LEDGER)

@@ -145,3 +145,13 @@ def test_claim_fails_if_the_resource_refuses_it(fresh: Cluster, monkeypatch: pyt
         result = run("resource", "claim", "ledger", "--timeout", "1s", "--endpoints", fresh.endpoints)
     assert (result.exit_code, result.stdout, "another cluster" in result.stderr) == (8, "", True)
     assert run("resource", "claim", "ledger", "--endpoints", fresh.endpoints).exit_code == 0
+
+
+@pytest.mark.parametrize("flags", [(), ("--dry-run",)])
+def test_retry_of_a_failed_command_names_a_redrive_that_works(cluster, flags):
+    name, endpoints = f"failed{len(flags)}", ("--endpoints", cluster.endpoints, "-o", "json")
+    run("cluster", "upgrade", "--yes", *endpoints)
+    assert run("submit", "ledger", "debit", "--id", name, *endpoints).exit_code == 8
+    result = run("command", "retry", name, *flags, *endpoints)
+    assert (result.exit_code, error_of(result)["next"]) == (6, f"fencepost command redrive {name}")
+    assert run("command", "redrive", name, *endpoints).exit_code == 0

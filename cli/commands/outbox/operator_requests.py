@@ -81,7 +81,8 @@ def cancel(session: Session, note: str, **selection: Any) -> None:
     short_help="Skip the backoff of waiting commands.",
     help="Try a waiting command now: skip its backoff, and make it the next probe of an open breaker. A pause, the "
     "rate limit, a not-before time and the order of its lane still apply. The answer is 'unchanged' if there was no "
-    "backoff. Filters select commands in retry-wait unless --state is given." + _SELECTION_HELP,
+    "backoff. Filters select commands in retry-wait unless --state is given. For a failed command or a dead letter, "
+    "use redrive." + _SELECTION_HELP,
 )
 @_selection
 @_note
@@ -193,7 +194,8 @@ def _run(
         if found.state == "failed":
             allowed = found.discardable if verb == "discard" else allowed and found.redrivable
         if not allowed:
-            raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}")
+            redrive = values.suggested("command redrive", operation_id) if verb == "retry" and found.redrivable else ""
+            raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}", next_step=redrive)
     else:
         _send_one(session, request, operation_id)
         return

@@ -110,10 +110,19 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
     "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. FILE may also "
     "be the definitions that nodes share.",
 )
-@click.argument("path", metavar="FILE", type=PATH)
+@click.argument("file", metavar="[FILE]", type=PATH, required=False)
+@click.option(
+    "--config", envvar="FENCEPOST_CONFIG", metavar="FILE", type=PATH, help="The file, as node start takes it."
+)
 @_overrides
 @click.option("--strict", is_flag=True, help="Also fail if a handler, library or secret is missing on this machine.")
-def check_config(session: Session, path: Path, overrides: tuple[str, ...], strict: bool) -> None:
+def check_config(
+    session: Session, file: Path | None, config: Path | None, overrides: tuple[str, ...], strict: bool
+) -> None:
+    is_typed = click.get_current_context().get_parameter_source("config") is click.core.ParameterSource.COMMANDLINE
+    path = file or config
+    if path is None or (is_typed and path != config):
+        raise click.UsageError("give one file, as FILE or with --config")
     render = session.render
     configuration = load(path, overrides=overrides, or_shared=True)
     problems, warnings = check_definitions(configuration, strict=strict)
