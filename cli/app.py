@@ -36,6 +36,8 @@ T = TypeVar("T")
 Subcommands = Mapping[str, str | click.Command]
 """By name: a subcommand, or the ``module:name`` from which it is imported."""
 
+CLIENT_TIMEOUT_S = 30.0
+"""The default of ``--timeout`` for a submission."""
 LEFTOVER_THREADS_S = 1.0
 """How long a finished process waits for its remaining threads."""
 
@@ -83,7 +85,7 @@ class Session:
             format=settings.output, color=settings.color, time_style=settings.time, quiet=settings.quiet
         )
 
-    def client(self, *, timeout_s: float = 30.0) -> Client:
+    def client(self, *, timeout_s: float = CLIENT_TIMEOUT_S) -> Client:
         """A client of the cluster; ``timeout_s`` is the default of ``--timeout``, in seconds."""
         from ..transport.client.api import Client
 

@@ -47,19 +47,22 @@ class ReplayingRounded:
     def __init__(self, client: Client, warn: Callable[[str], None]) -> None:
         self._client = client
         self._warn = warn
+        self._warned: set[str] = set()
 
-    async def submit(self, command: Command, *, wait: Wait) -> Answer:
+    async def submit(self, command: Command, *, wait: Wait, timeout_s: float | None = None) -> Answer:
         try:
-            return await self._client.submit(command, wait=wait)
+            return await self._client.submit(command, wait=wait, timeout_s=timeout_s)
         except OperationIdReused:
             earlier = command._replace(payload=rounded(command.payload))
             if earlier == command:
                 raise
-        answer = await self._client.submit(earlier, wait=wait)
-        self._warn(
-            f"{command.operation_id} is stored with its long decimals rounded, as earlier versions did; "
-            "this answer is for the rounded values"
-        )
+        answer = await self._client.submit(earlier, wait=wait, timeout_s=timeout_s)
+        if command.operation_id not in self._warned:  # A command may be submitted again, to wait for its outcome.
+            self._warned.add(command.operation_id)
+            self._warn(
+                f"{command.operation_id} is stored with its long decimals rounded, as earlier versions did; "
+                "this answer is for the rounded values"
+            )
         return answer
 
 

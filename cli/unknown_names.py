@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
 
 from msgspec import UNSET
 
@@ -18,6 +19,9 @@ from ..base.errors import FencepostError
 from ..base.settings import did_you_mean
 from ..transport.client.api import Client
 from .app import Session, UsageProblem, in_background
+
+if TYPE_CHECKING:
+    from ..outbox.status import ResourceStatus
 
 _LOOKUP_S = 2.0
 """The longest time for which looking up the names may delay a submission or the program's exit."""
@@ -49,7 +53,7 @@ async def warning_if_unknown(
 ) -> AsyncIterator[None]:
     """Check the resource and effect names in the background while the ``async with`` block submits.
 
-    ``cancel`` is the shell command that cancels what is submitted, and is empty if nothing is.
+    ``cancel`` is the shell command that cancels what is submitted.
 
     With ``linger``, wait briefly for the check after the block ends. A submission that does not wait for execution may
     otherwise end before the warning is printed.
@@ -59,8 +63,7 @@ async def warning_if_unknown(
         await asyncio.sleep(0 if linger else _PATIENCE_S)
         if problem := await _problem(client, resource, effect, None):
             session.render.warning(problem)
-            if cancel:
-                session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
+            session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
 
     async with session.client() as client, in_background(warn()) as task:
         yield
@@ -75,6 +78,11 @@ async def _problem(client: Client, resource: str, effect: str, timeout_s: float 
         resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
     except FencepostError:
         return ""  # Stay silent: if the cluster is unreachable, the submission itself reports that.
+    return unknown_name(resources, resource, effect)
+
+
+def unknown_name(resources: Mapping[str, ResourceStatus], resource: str, effect: str) -> str:
+    """Says which of the two names the leader lacks. Empty if it has both."""
     if resource not in resources:
         return f"the leader has no resource {resource!r}{_hint(resource, list(resources))}"
     effects = resources[resource].effects

@@ -8,15 +8,27 @@ import json
 import re
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import IO
+from typing import IO, Self
 
 from ...base.errors import CommandInvalid
 from ...base.values import dumps, shown
 from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, text_chunks
-from .sums import CsvRow, without_sums
+from .sums import Cells, CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
 """A line number (in multi-line JSON, the element's position), with the record's JSON text or its error."""
+
+
+class CsvRecord(str):
+    """The JSON text of a CSV row."""
+
+    cells: Cells
+
+    def __new__(cls, cells: Cells) -> Self:
+        record = super().__new__(cls, dumps(cells))
+        record.cells = cells
+        return record
+
 
 _PREAMBLE_CHARACTERS_MAX = 1 << 20
 _HEADER_CHARACTERS_MAX = 1 << 16
@@ -101,7 +113,7 @@ def _by_line(
                         break
                 rows = _csv_rows(head, lines, header, names, delimiter)
                 rows = rows if allow_sums else without_sums(rows, id_field)
-                return ((number, row if isinstance(row, CommandInvalid) else dumps(row)) for number, row in rows)
+                return ((number, row if isinstance(row, CommandInvalid) else CsvRecord(row)) for number, row in rows)
     if first := next(filter(str.strip, head), "").strip():
         raise CommandInvalid(
             f"the input is not JSON, nor CSV with a column {id_field!r} (see --id-field); it starts with {first[:80]!r}"

@@ -13,7 +13,9 @@ from ...base.errors import CommandInvalid, FencepostError
 from ...base.values import encode, shown
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ..payload import parse_json
-from .formats import Record
+from .formats import CsvRecord, Record
+from .numbers import is_formatted_number
+from .sums import Cells
 
 _READ_AHEAD = 1024
 _MISSING = object()
@@ -26,6 +28,8 @@ class Row:
 
     line: int
     command: Command
+    cells: Cells | None = None
+    """If the line is a CSV row, its values by column."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +39,7 @@ class Refusal:
     line: int
     operation_id: str
     error: FencepostError
+    stops_run: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +82,7 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
         check_command(command)
     except CommandInvalid as error:
         return Refusal(line, operation_id, error)
-    return Row(line, with_trace(command, fields.trace))
+    return Row(line, with_trace(command, fields.trace), text.cells if isinstance(text, CsvRecord) else None)
 
 
 def find(value: Any, path: str) -> Any:
@@ -123,10 +128,13 @@ def _metadata(value: Any, paths: tuple[str, ...]) -> dict[str, str]:
 
 
 async def with_warnings(
-    rows: AsyncIterator[Row | Refusal], id_prefix: str, warn: Callable[[str], None]
+    rows: AsyncIterator[Row | Refusal], fields: Fields, warn: Callable[[str], None], formatted: list[str]
 ) -> AsyncIterator[Row | Refusal]:
-    """Pass the rows on, and warn of input that is valid but hardly intended."""
-    empty, rounded = True, False
+    """Pass the rows on, and warn of input that is valid but hardly intended.
+
+    The CSV columns that have formatted numbers are added to ``formatted``.
+    """
+    empty, rounded, id_prefix = True, False, fields.id_prefix
     async for row in rows:
         empty = False
         if not rounded and isinstance(row, Row) and _ROUNDED.fullmatch(row.command.operation_id, len(id_prefix)):
@@ -135,9 +143,22 @@ async def with_warnings(
                 f"line {row.line}: the id {row.command.operation_id} looks like a number that a spreadsheet has "
                 "rounded, so different rows may share it; export that column as text"
             )
+        if isinstance(row, Row) and row.cells is not None:
+            for name, cell in row.cells.items():
+                if name not in formatted and _holds_data(name, fields) and is_formatted_number(cell):
+                    formatted.append(name)
+                    warn(
+                        f"line {row.line}: {shown(name)} is {shown(cell)}, which looks like a formatted number and is "
+                        "sent as that text; if the effect needs a number, write it like 1234.50"
+                    )
         yield row
     if empty:
         warn("the input has no commands")
+
+
+def _holds_data(column: str, fields: Fields) -> bool:
+    """Whether the column is a part of the payload, and does not just name the command or its lane."""
+    return column == fields.payload if fields.payload else column not in (fields.operation_id, fields.lane)
 
 
 async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
@@ -16,11 +16,12 @@ from typing import Any
 from ...base import errors
 from ...base.errors import CommandFailed, FencepostError, Outcome
 from ...base.metadata import without_trace
-from ...outbox.requests import Wait
+from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
 from ...transport.client.lanes import REFUSALS
 from ..payload import ReplayingRounded
+from ..scheduled import NotDue
 from .dry_run import DryRun
 from .journal import Journal, Unconfirmed
 from .rows import Refusal, Row
@@ -52,6 +53,10 @@ class Summary:
     """Lines skipped because of the resume file."""
     conflicts: int = 0
     """Refused lines whose id belongs to another command, or has expired."""
+    scheduled: int = 0
+    """Replayed lines whose command has not run, because it is scheduled for later."""
+    formatted_numbers: list[str] = field(default_factory=list)
+    """The CSV columns that have values such as ``12,50``."""
     reroutes: int = 0
     """How often the client switched to another node."""
     longest_reroute_s: float = 0.0
@@ -70,6 +75,8 @@ class Summary:
             **{fate.value: self.fates[fate] for fate in Fate},
             "conflicts": self.conflicts,
             "resumed": self.resumed,
+            "scheduled": self.scheduled,
+            "formatted_numbers": self.formatted_numbers,
             "reroutes": self.reroutes,
             "longest_reroute_s": round(self.longest_reroute_s, 6) if self.reroutes else None,
             "stopped": self.stopped or None,
@@ -97,7 +104,11 @@ class Summary:
 
 
 class BulkRun:
-    """One bulk submission. ``window`` bounds the lines in flight."""
+    """One bulk submission. ``window`` bounds the lines in flight.
+
+    A line cannot schedule a command, but it can repeat the id of a scheduled one. With ``is_scheduled``, each line
+    first waits for its commit, and that function then says whether to do without the outcome.
+    """
 
     def __init__(
         self,
@@ -107,6 +118,7 @@ class BulkRun:
         stop_on_error: bool,
         journal: Journal | None,
         on_problem: Callable[[int, str, FencepostError, Fate], None],
+        is_scheduled: Callable[[Command, Answer], Awaitable[bool]] | None = None,
     ) -> None:
         self.summary = Summary()
         self.used_lanes = False
@@ -116,6 +128,7 @@ class BulkRun:
         self._stop_on_error = stop_on_error
         self._journal = journal
         self._on_problem = on_problem
+        self._is_scheduled = is_scheduled
         self._stop_line = 0
         self._metadata_accepted = False
         self._reading: asyncio.Timeout | None = None
@@ -140,7 +153,7 @@ class BulkRun:
             if self.summary.stopped:
                 break
             if isinstance(row, Refusal):
-                self._end(row.line, row.operation_id, Fate.REFUSED, row.error)
+                self._end(row.line, row.operation_id, Fate.REFUSED, row.error, stops=row.stops_run)
                 continue
             if unbound is not None:
                 try:
@@ -196,7 +209,8 @@ class BulkRun:
         tries_metadata = not self._metadata_accepted and bool(command.metadata and without_trace(command.metadata))
         holds_lane = self._stop_on_error or tries_metadata
         # A command that is only accepted may still be lost, and the next one of its lane would then overtake it.
-        first_wait = Wait.COMMITTED if command.lane and (holds_lane or self._wait is Wait.ACCEPTED) else self._wait
+        commits_first = self._is_scheduled or (command.lane and (holds_lane or self._wait is Wait.ACCEPTED))
+        first_wait = Wait.COMMITTED if commits_first else self._wait
         try:
             if self._journal is not None and (fate := await self._journal.checked_fate(row.line, command)):
                 settled.set_result(True)
@@ -218,6 +232,10 @@ class BulkRun:
             self._metadata_accepted = True
         if self._wait is Wait.DONE and not answer.code and answer.state not in TERMINAL:
             try:
+                if replayed and self._is_scheduled is not None and await self._is_scheduled(command, answer):
+                    self.summary.scheduled += 1
+                    self._end(row.line, command.operation_id, Fate.REPLAYED, None)  # Unfinished, so not to be resumed.
+                    return
                 answer = await self._client.submit(command, wait=Wait.DONE)
             except FencepostError as error:
                 # The command is committed, and only its outcome is unknown.
@@ -230,7 +248,14 @@ class BulkRun:
             self._end(row.line, command.operation_id, Fate.REPLAYED if replayed else Fate.DONE, None, command)
 
     def _end(
-        self, line: int, operation_id: str, fate: Fate, error: FencepostError | None, command: Command | None = None
+        self,
+        line: int,
+        operation_id: str,
+        fate: Fate,
+        error: FencepostError | None,
+        command: Command | None = None,
+        *,
+        stops: bool = False,
     ) -> None:
         summary = self.summary
         summary.fates[fate] += 1
@@ -241,8 +266,8 @@ class BulkRun:
         if error is None:
             return
         # Any other error concerns the cluster or the connection, and stops the run.
-        definite = isinstance(error, (*REFUSALS, CommandFailed, Unconfirmed))
-        if not summary.stopped and (self._stop_on_error or not definite):
+        definite = isinstance(error, (*REFUSALS, CommandFailed, Unconfirmed, NotDue))
+        if not summary.stopped and (stops or self._stop_on_error or not definite):
             summary.stopped = f"at line {line}: {error.code}"
             self._stop_line = line if definite else 0
             summary.first_error = error if not definite else None

@@ -8,13 +8,14 @@ from contextlib import ExitStack, nullcontext
 from typing import Any
 
 from ...base.errors import FencepostError
-from ...outbox.requests import Wait
+from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, check_command
 from ...transport.client.api import Client, use_strict_lanes
-from ..app import Session, run_async
+from ..app import CLIENT_TIMEOUT_S, Session, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option
 from ..payload import ReplayingRounded
+from ..scheduled import not_due, scheduled_beyond
 from ..unknown_names import warning_if_unknown
 from .dry_run import DryRun
 from .formats import records
@@ -22,6 +23,7 @@ from .journal import Journal
 from .progress import count_records, progress_display
 from .rows import Fields, Refusal, Row, parse_row, read_ahead, with_warnings
 from .run import BulkRun, Fate, Summary
+from .target import Target, with_checked_header
 
 PROBLEMS_SHOWN = 20
 
@@ -48,7 +50,9 @@ def submit_bulk(session: Session, resource: str, effect: str, source: str, wait:
         others = (fields.lane, fields.payload, *fields.metadata)
         found = records(stream, fields.operation_id, other_fields=others, allow_sums=options["allow_sums"])
         rows = (parse_row(at, text, resource, effect, fields) async for at, text in read_ahead(found))
-        return run_async(lambda: _submit(session, client, resource, effect, rows, total, journal, wait, options))
+        return run_async(
+            lambda: _submit(session, client, resource, effect, fields, rows, total, journal, wait, options)
+        )
 
 
 async def _submit(
@@ -56,13 +60,14 @@ async def _submit(
     client: Client,
     resource: str,
     effect: str,
+    fields: Fields,
     rows: AsyncIterator[Row | Refusal],
     total: int | None,
     journal: Journal | None,
     wait: Wait,
     options: dict[str, Any],
 ) -> int:
-    render, dry_run = session.render, options["dry_run"]
+    render, dry_run, timeout_s = session.render, options["dry_run"], session.settings.timeout_s(CLIENT_TIMEOUT_S)
     shown = 0
     away: set[str] = set()
 
@@ -78,19 +83,31 @@ async def _submit(
             name = f" {identity}" if identity else ""
             render.warning(f"line {line}{name}: {fate.value.replace('_', ' ')}: {error.code}: {error.message}")
 
+    async def is_scheduled(command: Command, committed: Answer) -> bool:
+        not_before_ns = await scheduled_beyond(client, command, committed, timeout_s)
+        if not_before_ns and options["wait_is_chosen"]:
+            raise not_due(command.operation_id, not_before_ns)
+        return bool(not_before_ns)
+
     cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
-    names = warning_if_unknown(
-        session, resource, effect, "" if dry_run else cancel, linger=dry_run or wait is not Wait.DONE
+    names = (
+        nullcontext()
+        if dry_run
+        else warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
     )
-    submitter = DryRun() if dry_run else ReplayingRounded(client, render.warning)
-    run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem)
     async with client, names:
         use_strict_lanes(client)
-        if isinstance(submitter, DryRun):
-            await submitter.learn_fields(client, resource, effect, render.warning)
+        target = await Target.look_up(client, resource, effect, timeout_s)
+        if dry_run and target.failure and not target.unknown_name:
+            render.warning(f"the payloads are not compared with the effect: {target.failure}")
+        if not dry_run and not options["allow_missing_fields"]:
+            rows = with_checked_header(rows, target, client, render.warning)
+        submitter = DryRun(target) if dry_run else ReplayingRounded(client, render.warning)
+        asks = is_scheduled if wait is Wait.DONE and target.may_have_scheduled else None
+        run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem, asks)
         try:
             async with nullcontext() if dry_run else progress_display(render, run.summary, total):
-                await run.run(with_warnings(rows, options["id_prefix"], render.warning))
+                await run.run(with_warnings(rows, fields, render.warning, run.summary.formatted_numbers))
         finally:
             # An interrupted run also prints its summary.
             if shown > PROBLEMS_SHOWN and not render.machine:
@@ -107,15 +124,23 @@ def _show_check(session: Session, summary: Summary) -> None:
     found = summary.as_dict()
     counts = {"lines": found["lines"], "valid": found["done"], "repeated": found["replayed"]}
     counts |= {"refused": found["refused"], "conflicts": found["conflicts"]}
-    body = counts | {"stopped": found["stopped"], "problems": found["problems"]}
-    session.render.show("BulkCheck", body, list(counts), footer=["this was a dry run: nothing was submitted"])
+    body = counts | {key: found[key] for key in ("formatted_numbers", "stopped", "problems")}
+    footer = [*_formatted_numbers(summary), "this was a dry run: nothing was submitted"]
+    session.render.show("BulkCheck", body, list(counts), footer=footer)
+
+
+def _formatted_numbers(summary: Summary) -> list[str]:
+    names = ", ".join(map(repr, summary.formatted_numbers))
+    return [f"fields that look like formatted numbers, and stay text: {names}"] if names else []
 
 
 def _show_summary(session: Session, summary: Summary) -> None:
     body = summary.as_dict()
-    counts = [key for key, value in body.items() if isinstance(value, int) and key != "reroutes"]
+    counts = [key for key, value in body.items() if isinstance(value, int) and key not in ("reroutes", "scheduled")]
     columns = [key.replace("_", " ") for key in counts]
-    footer = []
+    footer = _formatted_numbers(summary)
+    if summary.scheduled:
+        footer.append(f"scheduled for later, and not run yet: {summary.scheduled} of the replayed commands")
     if summary.reroutes:
         times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
         footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")

@@ -265,15 +265,23 @@ def test_a_line_of_an_earlier_release_stands_if_its_command_may_have_been_forgot
 
 def test_a_dry_run_checks_every_line_and_submits_nothing(cluster, tmp_path):
     source = write(tmp_path / "rows", [{"id": "d1"}, "{", {"id": "d1"}, {"id": "d1", "v": 2}, {"id": "d2"}])
-    words = ("submit", "ledger", "credti", "--bulk", source, "--dry-run", "--resume-file", str(tmp_path / "journal"))
+    words = ("submit", "ledger", "credit", "--bulk", source, "--dry-run", "--resume-file", str(tmp_path / "journal"))
     result = run(*words, "--endpoints", cluster.endpoints, "-o", "json")
     body = json.loads(result.stdout)
     assert [body[key] for key in ("lines", "valid", "repeated", "refused", "conflicts")] == [5, 2, 1, 2, 1]
     assert (result.exit_code, [each["line"] for each in body["problems"]]) == (6, [2, 4])
-    assert "has no effect 'credti'" in result.stderr
     assert (cluster.tap.submissions, (tmp_path / "journal").exists()) == ([], False)
     offline = run(*words[:4], write(tmp_path / "rows", [{"id": 1}]), "--dry-run", "--endpoints", unused_address())
     assert (offline.exit_code, "nothing was submitted" in offline.stdout) == (0, True)
+
+
+@pytest.mark.parametrize(("names", "hint"), [(("ledger", "credti"), "'credit'"), (("legder", "credit"), "'ledger'")])
+def test_a_dry_run_with_a_misspelt_name_has_no_valid_line(cluster, tmp_path, names, hint):
+    source = write(tmp_path / "rows", [{"id": "d1"}, {"id": "d2"}])
+    result = run("submit", *names, "--bulk", source, "--dry-run", "--endpoints", cluster.endpoints, "-o", "json")
+    body = json.loads(result.stdout)
+    assert (result.exit_code, body["valid"], body["refused"]) == (2, 0, 2)
+    assert f"did you mean {hint}" in body["problems"][0]["message"]
 
 
 EFFECTS_WITH_FIELDS = """

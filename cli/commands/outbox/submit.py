@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 
 import click
@@ -12,13 +13,15 @@ from ....base.errors import CommandFailed, FencepostError, OutcomeUnknown
 from ....base.values import encode, json_or_text, suggested
 from ....outbox.requests import Answer, Wait
 from ....outbox.state.codec import Command, check_command, with_metadata, with_trace
+from ....outbox.state.record import TERMINAL
 from ....runtime.operation_ids import new_operation_id
 from ....transport.client.api import Client
-from ...app import PATH, Session, UsageProblem, run_async, subcommand
+from ...app import CLIENT_TIMEOUT_S, PATH, Session, UsageProblem, run_async, subcommand
 from ...input_files import read_payload, stdin_has_input
 from ...metadata import environment_trace, metadata_option
 from ...output import Unfinished
 from ...payload import ReplayingRounded, parse_json, time_option
+from ...scheduled import not_due, schedule_text, scheduled_beyond
 from ...unknown_names import confirm_at_terminal, warning_if_unknown
 from ..completers import effect_names, resource_names
 
@@ -37,6 +40,7 @@ _BULK_ONLY = (
     "resume_file",
     "stop_on_error",
     "allow_sums",
+    "allow_missing_fields",
 )
 
 HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for stdin or "@FILE"; default {}.
@@ -44,13 +48,15 @@ HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for 
 The operation id is printed to stderr before anything is sent. Submitting again with the same id and payload is
 always safe: it joins the running command or answers with the stored result (replayed).
 
+A command that is scheduled for after --timeout is not waited for. That is a success, unless you have given --wait done.
+
 Files may be UTF-8, UTF-16 or UTF-32, and compressed with gzip. With --bulk the payload argument ("@FILE" or "-") holds
 many commands: JSON lines, a JSON array of objects, or CSV with a header (all values are strings). Lines of one lane are
 executed in the order of the file, also over retries and failovers. Malformed lines are reported and counted as
 refused; the rest continue. The run stops if the cluster is unavailable for --timeout, and is safe to repeat.
 
-Exit codes: 0 done; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command failed. A
-bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
+Exit codes: 0 done or scheduled; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command
+failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 
 
 @subcommand(
@@ -98,10 +104,12 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option("--resume-file", type=PATH, metavar="FILE", help="Bulk: record and skip finished lines.")
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
 @click.option("--allow-sums", is_flag=True, help="Bulk: submit CSV rows that look like a spreadsheet's sum.")
+@click.option("--allow-missing-fields", is_flag=True, help="Bulk: submit CSV whose header lacks a field of the effect.")
 @click.option("--dry-run", is_flag=True, help="Bulk: check every line, and submit nothing.")
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
+    options["wait_is_chosen"] = ctx.get_parameter_source("wait") is not click.core.ParameterSource.DEFAULT
     excluded = ("operation_id", "lane", "not_before", "deadline") if bulk else _BULK_ONLY
     given = [name for name in excluded if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE]
     if names := ", ".join(sorted(param.opts[0] for param in ctx.command.params if param.name in given)):
@@ -130,33 +138,67 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     check_command(command)
     command = with_trace(with_metadata(command, metadata_option(options["metadata"])), environment_trace())
     confirm_at_terminal(session, resource, effect)
-    return run_async(lambda: _submit_one(session, command, wait))
+    return run_async(lambda: _submit_one(session, command, wait, options))
 
 
-async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
+async def _submit_one(session: Session, command: Command, wait: Wait, options: dict[str, Any]) -> None:
     render = session.render
     identity = command.operation_id
     render.notice(f"operation id {identity}", kind="OperationId", id=identity)
     cancel = suggested("command cancel", identity)
-    names = warning_if_unknown(session, command.resource, command.effect, cancel, linger=wait is not Wait.DONE)
+    linger = wait is not Wait.DONE or bool(command.not_before_ns)
+    names = warning_if_unknown(session, command.resource, command.effect, cancel, linger=linger)
+    may_be_scheduled = bool(command.not_before_ns or options["operation_id"])
     try:
         async with session.client() as client, names:
-            submitter = ReplayingRounded(client, render.warning)
             try:
-                answer = await submitter.submit(command, wait=wait)
+                if wait is Wait.DONE and may_be_scheduled:
+                    answer, not_before_ns = await _until_done_or_scheduled(session, client, command)
+                else:
+                    answer, not_before_ns = await ReplayingRounded(client, render.warning).submit(command, wait=wait), 0
             except OutcomeUnknown as error:
                 raise await _with_state(client, command, error) from error
     except asyncio.CancelledError:
         ask = suggested("command show", identity)
         render.warning(f"interrupted: whether {identity} was committed is unknown; {ask}")
         raise
-    body = describe(command, answer, wait)
-    render.show("Submission", body, ["waited for=wait" if key == "wait" else key for key in body])
+    if not_before_ns and options["wait_is_chosen"]:
+        raise not_due(identity, not_before_ns)
+    body = describe(command, answer, Wait.COMMITTED if not_before_ns else wait)
+    columns = ["waited for=wait" if key == "wait" else key for key in body]
+    if not_before_ns:
+        body |= {"scheduled": True, "not_before_ns": not_before_ns}
+    footer = [schedule_text(identity, not_before_ns)] if not_before_ns else []
+    render.show("Submission", body, columns, footer=footer)
     if answer.code:
         raise CommandFailed(
             f"{identity} was committed and is {answer.state}: {answer.detail or 'no reason given'}",
             next_step=suggested("command show", identity, "--history"),
         )
+
+
+async def _until_done_or_scheduled(session: Session, client: Client, command: Command) -> tuple[Answer, int]:
+    """The last answer, and the command's not-before time if that is after the timeout, or else 0."""
+    submitter, deadline = ReplayingRounded(client, session.render.warning), session.deadline(CLIENT_TIMEOUT_S)
+
+    def left_s() -> float:
+        return max(deadline - time.monotonic(), 0.001)
+
+    committed = await submitter.submit(command, wait=Wait.COMMITTED)
+    if committed.state in TERMINAL:
+        return committed, 0
+    if not_before_ns := await scheduled_beyond(client, command, committed, left_s()):
+        return committed, not_before_ns
+    try:
+        done = await submitter.submit(command, wait=Wait.DONE, timeout_s=left_s())
+    except FencepostError as error:
+        # An error such as NO_LEADER describes only the second request, and would say that nothing was committed.
+        why = error.message if isinstance(error, OutcomeUnknown) else f"waiting for it ended with {error.code}"
+        raise Unfinished(
+            f"operation {command.operation_id} was committed at index {committed.index}; {why}",
+            tried=error.tried, next_step=suggested("command show", command.operation_id),
+        ) from error  # fmt: skip
+    return done._replace(replayed=committed.replayed), 0
 
 
 async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -> OutcomeUnknown:

@@ -1,0 +1,87 @@
+"""What the leader knows about the effect of a bulk run. Each part is optional, since a run works without it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+
+from ...api.resources import GetEffectFields
+from ...api.status import GetStatus
+from ...base.errors import CommandInvalid, FencepostError
+from ...base.values import parse, shown
+from ...outbox.state.codec import Command
+from ...transport.client.api import Client
+from ..unknown_names import unknown_name
+from .rows import Refusal, Row, has_field
+
+LOOKUP_S = 2.0
+
+
+@dataclass(slots=True)
+class Target:
+    unknown_name: str = ""
+    """Says so if the leader lacks the resource or the effect."""
+    required: list[str] = field(default_factory=list)
+    """The fields that every payload needs."""
+    failure: str = ""
+    """Why those fields are not known."""
+    may_have_scheduled: bool = True
+    """False if the resource is known to have no scheduled command."""
+
+    @classmethod
+    async def look_up(cls, client: Client, resource: str, effect: str, timeout_s: float) -> Target:
+        target, timeout_s = cls(), min(timeout_s, LOOKUP_S)
+
+        async def ask_status() -> None:
+            try:
+                resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
+            except FencepostError:
+                return
+            target.unknown_name = unknown_name(resources, resource, effect)
+            target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0
+
+        async def ask_fields() -> None:
+            try:
+                target.required = (await client.ask(GetEffectFields(resource, effect), timeout_s=timeout_s)).required
+            except FencepostError as error:
+                target.failure = error.message
+
+        await asyncio.gather(ask_status(), ask_fields())
+        return target
+
+    def misfit(self, command: Command) -> str:
+        """Names the fields that the effect needs and the payload lacks. Empty if there are none."""
+        payload = parse(command.payload) if self.required else None
+        if not (missing := [name for name in self.required if not has_field(payload, name)]):
+            return ""
+        found = f"has {shown(list(payload))}" if isinstance(payload, dict) else "is not an object"
+        return f"the effect needs {', '.join(map(repr, missing))}, but the payload {found}"
+
+
+async def with_checked_header(
+    rows: AsyncIterator[Row | Refusal], target: Target, client: Client, warn: Callable[[str], None]
+) -> AsyncIterator[Row | Refusal]:
+    """Stop the run if a CSV header lacks a field of the effect, because every row would fail and use up its id.
+
+    A row whose id the cluster knows has nothing to lose. It may have succeeded under an earlier definition.
+    """
+    fits = False
+    async for row in rows:
+        if not fits and isinstance(row, Row) and row.cells is not None:
+            if target.failure and not target.unknown_name:
+                warn(f"the CSV header is not compared with the effect: {target.failure}")
+            fits = not (misfit := target.misfit(row.command))
+            if misfit and not await _is_known(client, row.command.operation_id):
+                error = CommandInvalid(f"{misfit}; correct the CSV header, or pass --allow-missing-fields")
+                yield Refusal(row.line, row.command.operation_id, error, stops_run=True)
+                return
+        yield row
+
+
+async def _is_known(client: Client, operation_id: str) -> bool:
+    try:
+        await client.get(operation_id)
+    except FencepostError:
+        return False
+    return True
