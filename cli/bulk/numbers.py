@@ -17,7 +17,7 @@ _GROUPED = r"[1-9]\d{0,2}(?:(?:,\d\d)*(?:,\d{3})+(?:\.\d+)?|(?:\.\d{3})+(?:,\d+)
 _DIGITS = rf"(?:{_GROUPED}|\d+(?:[.,]\d+)?|\.\d+)"
 _AMOUNT = rf"{_SIGN}?(?:{_UNIT} *{_SIGN}?)?{_DIGITS}(?:[.,]?-)?(?: *{_UNIT})?"
 _NUMBER = re.compile(rf"{_AMOUNT}|(?:{_UNIT} *)?\({_AMOUNT}\)")
-_PLAIN = re.compile(r"[-+]?\d*\.?\d+")
+_PLAIN = re.compile(r"[-+]?\d*\.?\d+", re.ASCII)
 _IP_ADDRESS = re.compile(r"\d+(?:\.\d+){3}")
 _DIGIT = re.compile(r"\d")
 

@@ -2,11 +2,13 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 
 import pytest
 import uvloop
 
 from fencepost import Busy, Client, Node, NoLeader
+from fencepost.base.errors import NotLeader, TransferRefused
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.config.cluster_files import client_address, node_tables, tls_table
 
@@ -76,19 +78,21 @@ async def test_a_lane_runs_after_the_certificate_has_expired(tmp_path):
 @pytest.mark.slow
 async def test_a_lane_keeps_its_order_while_leadership_leaves_the_node_and_returns(tmp_path):
     post, handles = Post(), []
+
+    async def moves_to(target):
+        for leader in [each for each in nodes if each.status.role == "leader" and each is not nodes[target]]:
+            with suppress(TransferRefused, NotLeader):  # The target may not have answered this leader yet.
+                await leader.transfer_leadership(f"n{target + 1}")
+        return nodes[target].status.role == "leader"
+
     async with AsyncExitStack() as stack:
         nodes, submit = await start_with_tls(stack, Pki(tmp_path / "tls"), post, "n1", "n2", "n3")
         for target in (0, 1, 0, 2, 0):
-            leader = await eventually_async(
-                lambda: next((each for each in nodes if each.status.role == "leader"), None)
-            )
-            if leader is not nodes[target]:
-                transfer = asyncio.create_task(leader.transfer_leadership(f"n{target + 1}"))
-                while not transfer.done() and len(handles) < 200:
-                    handles.append(await submit(f"m{len(handles)}"))
-                    await asyncio.sleep(0)
-                await transfer
-            handles.append(await submit(f"m{len(handles)}"))
+            transfer = asyncio.create_task(eventually_async(partial(moves_to, target)))
+            for _ in range(20):
+                handles.append(await submit(f"m{len(handles)}"))
+                await asyncio.sleep(0)
+            await transfer
         for handle in handles:
             await handle.result()
     assert list(post.sent) == [each.operation_id for each in handles]
