@@ -94,6 +94,7 @@ class SingleNode:
         # The application's connection pools belong to its loop, so handlers that use them must run there too.
         entering = self._enter(runtime_on(asyncio.get_running_loop()))
         try:
+            hosts.outlast_hypercorn(self.stop)
             await asyncio.shield(asyncio.wrap_future(entering))
         except BaseException:
             with suppress(FencepostError):
@@ -109,11 +110,14 @@ class SingleNode:
     def start(self) -> Self:
         """The blocking form of entering, for a module that a server imports. The node stops before the process ends.
 
-        The master of gunicorn or uWSGI leaves the start to its workers. The parent of a reloader starts no node, and
-        neither does a command such as ``migrate`` while it loads the application.
+        The parent process of a server or reloader leaves the node to its children, and logs ``node_start_deferred``.
+        A command such as ``migrate`` starts no node while it loads the application, and logs ``node_start_skipped``.
         """
-        hosts.start_where_served(self._start_here)
+        hosts.start_where_served(hosts.Start(self._data_dir, self._start_here, self.stop, self._is_active))
         return self
+
+    def _is_active(self) -> bool:
+        return self._task is not None and not self._stopping.is_set()
 
     def _start_here(self) -> None:
         hosts.load_django_urls()
@@ -151,8 +155,10 @@ class SingleNode:
             return self._left
 
     def _forked(self) -> None:
-        """A child has no part in its parent's node, but may use the outbox for a node of its own."""
+        """A child has no part in its parent's node, but may run one of its own, as a worker of gunicorn does."""
         self._outbox._submitter = self._outbox._owner_loop = self._outbox._take_in = self.node = self.error = None
+        self._runtime = self._task = None
+        self._stopping = asyncio.Event()
         self._left = _done()
 
     # -- on the node's thread -----------------------------------------------------------------------
@@ -176,22 +182,22 @@ class SingleNode:
 
     async def _supervise(self) -> None:
         stopping = asyncio.create_task(self._stopping.wait())
-        while self.node is not None or not stopping.done():
-            try:
-                if self.node is not None:
-                    await self._run(self.node, stopping)
-                await asyncio.wait([stopping], timeout=POLL_S)
-                if self._is_wanted():
-                    await self._take_over()
-                    self.error = None
-            except Exception as error:  # Whatever the cause, the application would go on without its effects.
-                failure = self.error = as_error(error)
-                _LOG.error("node failed", code=failure.code, error=failure.message, next_step=failure.next_step)
-                await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
+        with hosts.offering_to_parent(self._data_dir):
+            while self.node is not None or not stopping.done():
+                try:
+                    if self.node is not None:
+                        await self._run(self.node, stopping)
+                    await asyncio.wait([stopping], timeout=POLL_S)
+                    if self._is_wanted():
+                        await self._take_over()
+                        self.error = None
+                except Exception as error:  # Whatever the cause, the application would go on without its effects.
+                    failure = self.error = as_error(error)
+                    _LOG.error("node failed", code=failure.code, error=failure.message, next_step=failure.next_step)
+                    await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
 
     def _is_wanted(self) -> bool:
-        if hosts.is_reloader_parent():
-            hosts.spare_child()
+        if not self._stopping.is_set() and hosts.hands_over(self._data_dir):
             self._stopping.set()
         return not self._stopping.is_set()
 

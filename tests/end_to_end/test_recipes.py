@@ -36,6 +36,37 @@ VARIANTS = [
     ("Flask", "gunicorn app:app --bind 127.0.0.1:8000 --workers 2 --preload", "", "SIGTERM"),
     ("Flask", "uwsgi -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2 --lazy-apps", "SIGHUP", "Ctrl-C"),
 ]
+# In these, the parent imports the application before it has a worker. A worker of gunicorn or uWSGI inherits that code.
+EARLY = [
+    ("Django", "gunicorn mysite.asgi --bind 127.0.0.1:8000 --workers 2 --preload --worker-class asgi", "", "SIGTERM"),
+    ("Flask", "gunicorn --config imports.py app:app --bind 127.0.0.1:8000 --workers 2", "SIGHUP", "SIGTERM"),
+    ("Flask", "python run_gunicorn.py 8000", "", "SIGTERM"),
+    ("Flask", "uwsgi --shared-import app -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2", "", "Ctrl-C"),
+    ("Django", "python run_uvicorn.py 8000 reload", "Save a file", "Ctrl-C"),
+    ("Django", "python run_uvicorn.py 8000 workers", "SIGHUP", "SIGTERM"),
+    ("Flask", "hypercorn --reload app:app --bind 127.0.0.1:8000", "Save a file", "Ctrl-C"),
+    ("Flask", "hypercorn --config file:imports.py app:app --bind 127.0.0.1:8000 --workers 2", "", "SIGTERM"),
+]
+AFTER_FORK = "gunicorn --config post_fork.py mysite.asgi --bind 127.0.0.1:8000 -k uvicorn.workers.UvicornWorker"
+VARIANTS += [("Django", AFTER_FORK, "", "SIGTERM")]
+PROGRAMS = {
+    "imports.py": "import app\ndel app\npost_worker_init = lambda worker: open('own-hook', 'w').close()\n",
+    "post_fork.py": "def post_fork(server, worker):\n    import mysite.asgi\n",
+    "run_gunicorn.py": """import sys, gunicorn.app.base
+from app import app
+class Server(gunicorn.app.base.BaseApplication):
+    def load_config(self):
+        self.cfg.set("bind", f"127.0.0.1:{sys.argv[1]}")
+    def load(self):
+        return app
+Server().run()
+""",
+    "run_uvicorn.py": """import sys, uvicorn, mysite.asgi
+if __name__ == "__main__":
+    options = {"reload": True} if sys.argv[2] == "reload" else {"workers": 2}
+    uvicorn.run("mysite.asgi:application", port=int(sys.argv[1]), **options)
+""",
+}
 
 TASKS = """
 from fencepost import Outbox
@@ -97,7 +128,7 @@ class Site:
             "Flask": {"app.py": FLASK.format(start=start)},
             "FastAPI": {"app.py": LIFESPAN.replace("127.0.0.1:7061", self.node) + "import mail\n"},
         }
-        for name, text in files[framework].items():
+        for name, text in (files[framework] | PROGRAMS).items():
             append(name, text)
         subprocess.run(["python", "manage.py", "migrate", "fencepost"], check=True)
         if framework == "Flask":
@@ -120,10 +151,16 @@ class Site:
     def is_ready(self):
         return status_of(f"{client_address(self.node, HTTP_PORT_OFFSET)}/readyz") == 200
 
-    @contextmanager
-    def sending(self, name):
-        """Hold a handler during the block, and until its node has begun to stop."""
+    def process_with_node(self):
+        """A lock's note outlives its holder, so it is read between two signs of a node."""
         eventually(lambda: status_of(self.web) in (200, 404) and self.is_ready(), within_s=90, what="the site")
+        note = Path("data/lock").read_text()
+        return int(note.split()[1]) if note and self.is_ready() else None
+
+    @contextmanager
+    def sending(self, name, parent):
+        """Hold a handler outside ``parent`` during the block, and until its node has begun to stop."""
+        eventually(lambda: self.process_with_node() not in (None, parent), within_s=90, what="a worker with the node")
         with closing(sqlite3.connect("db.sqlite3", timeout=30)) as database, database:
             insert = "INSERT INTO fencepost_outbox(operation_id, resource, effect) VALUES (?, 'mail', 'send')"
             database.execute(insert, [name])
@@ -153,21 +190,26 @@ def site(tmp_path, monkeypatch):
         yield Site(free_peer_addresses(["node", "web"], reserved=stack))
 
 
-@pytest.mark.parametrize(("framework", "command", "reload", "stop"), RECIPES + VARIANTS, ids=lambda cell: cell[:40])
+@pytest.mark.parametrize(
+    ("framework", "command", "reload", "stop"), RECIPES + VARIANTS + EARLY, ids=lambda cell: cell[:40]
+)
 def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, command, reload, stop):
     site.write(framework)
-    expected = {"at-reload": "old code", "at-stop": "the new code"} if reload else {"at-stop": "old code"}
+    preloads = command.startswith("gunicorn --config imports.py")
+    reloaded = "old code" if preloads else "the new code"
+    expected = {"at-reload": "old code", "at-stop": reloaded} if reload else {"at-stop": "old code"}
     with site.served(command) as server:
+        parent = None if command.endswith(("--noreload", "application --port 8000")) else server.pid
         if reload:
-            with site.sending("at-reload"):
-                old = {int(each.stem) for each in Path().glob("*.pid")} - {server.pid}
+            with site.sending("at-reload", parent):
+                old = {int(each.stem) for each in Path().glob("*.pid")} - {server.pid} | {site.process_with_node()}
                 Path("mail.py").write_text(MAIL.replace("old code", "the new code"))
                 if reload == "Save a file":  # A reloader misses a change before its first look at the file.
                     eventually(lambda: not site.is_ready() or Path("mail.py").touch(), within_s=60, what="the reload")
                 else:
                     server.send_signal(signal.Signals[reload])
             eventually(lambda: not any(map(is_alive, old)), within_s=90, what="the end of the old workers")
-        with site.sending("at-stop"):
+        with site.sending("at-stop", parent):
             if stop == "Ctrl-C":
                 os.killpg(server.pid, signal.SIGINT)
             else:
@@ -178,7 +220,8 @@ def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, comm
             found = client.get(name)
             assert (name, found.state) == (name, "succeeded")
             assert found.result[0] == code
-            assert found.result[1] != server.pid or not (reload or "--workers" in command)
+            assert found.result[1] != parent
+    assert Path("own-hook").exists() == preloads
 
 
 # Like Flask-Migrate, the application itself adds the group "db", so Flask loads it before it knows the command.

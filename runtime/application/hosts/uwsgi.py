@@ -1,0 +1,71 @@
+"""Moves a start from uWSGI's master to its workers, through ``uwsgi.post_fork_hook``."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from importlib import import_module
+from typing import Any
+
+from ....base.errors import ConfigurationError
+from .start import Start, leave_to_children
+
+
+def running() -> Any:
+    """uWSGI's module, or None under any other server."""
+    module = sys.modules.get("uwsgi")
+    return module if hasattr(module, "worker_id") else None
+
+
+def is_master() -> bool:
+    uwsgi = running()
+    return bool(uwsgi) and not (uwsgi.worker_id() or uwsgi.mule_id() or uwsgi.i_am_the_spooler())
+
+
+def adapted(start: Start) -> Start:
+    """The start as any process of uWSGI must run it. Raises :class:`ConfigurationError` if none can."""
+    if not running().has_threads:
+        raise ConfigurationError("uWSGI runs no threads, and the node needs one", next_step="add --enable-threads")
+    return replace(start, run=partial(_without_signals, start.run))
+
+
+def _without_signals(start: Callable[[], None]) -> None:
+    """Keep the master's signals from the node's threads, which inherit this mask.
+
+    A uWSGI worker exits inside its signal handler. Ctrl-C reaches it twice, and the second signal would go to another
+    thread, which would end the process while the first still stops the node.
+    """
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGHUP))
+    try:
+        start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def leave_to_workers(start: Start) -> None:
+    uwsgi = running()
+    # The first import of uwsgidecorators replaces all hooks, so it must not come after ours. It fails without a master.
+    hooks = dict(vars(uwsgi))
+    with suppress(Exception):
+        import_module("uwsgidecorators")
+    vars(uwsgi).update(hooks)
+    earlier = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+    def forked() -> None:
+        earlier()
+        try:
+            if uwsgi.worker_id():
+                start.run()
+        except Exception:
+            # uWSGI would print the error and serve without a node. It replaces a worker that exits, which tries again.
+            sys.excepthook(*sys.exc_info())
+            sys.stderr.flush()
+            os._exit(ConfigurationError.exit_code)
+
+    uwsgi.post_fork_hook = forked
+    leave_to_children(start.data_dir, "uWSGI")
