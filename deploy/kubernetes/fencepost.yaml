@@ -45,7 +45,11 @@ spec:
   replicas: 3
   # The first pod cannot become ready without a second.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # A rolling update ignores the disruption budget, and with Parallel it stops a pod while another is unready.
+  # ../README.md has the loop that restarts the pods instead.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null # Clears the default from a set that was created with another strategy.
   selector:
     matchLabels: {app.kubernetes.io/name: fencepost}
   template:

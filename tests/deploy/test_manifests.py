@@ -1,5 +1,6 @@
 """Follows deploy/README.md without a container engine: each node gets a network namespace and its mounted files."""
 
+import itertools
 import json
 import os
 import re
@@ -10,6 +11,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
+from subprocess import PIPE
 from typing import NamedTuple
 
 import httpx
@@ -24,6 +26,8 @@ from .files import DEPLOY, JOIN_NETWORK, UNIT, documents, tool
 pytestmark = pytest.mark.endure
 
 WITH_HOSTS = ("unshare", "--mount", "sh", "-ec", 'mount --bind hosts /etc/hosts; exec "$@"', "sh")
+ASKING_KUBECTL = 'exec 3>&1; kubectl() { echo "$@" >&3; read status || exit 2; cat output; return $status; }\n'
+"""Passes its arguments to the test, and takes its output and status from there."""
 
 
 class Host(NamedTuple):
@@ -90,7 +94,7 @@ def start(host, number, env, stack, *, new=False):
     def rooted(text):
         return re.sub(r"/(etc|var/lib)/fencepost", rf"{Path.cwd()}/{host.name}\g<0>", text)
 
-    Path(rooted("/var/lib/fencepost")).mkdir(parents=True)
+    Path(rooted("/var/lib/fencepost")).mkdir(parents=True, exist_ok=True)
     for target, source in host.files.items():
         assert Path(source).name not in ("ca.key", "admin.key")
         Path(rooted(target)).parent.mkdir(parents=True, exist_ok=True)
@@ -108,6 +112,12 @@ def start(host, number, env, stack, *, new=False):
     return node, ["nsenter", "--target", str(node.pid), "--net", *map(rooted, host.health_check or ["true"])]
 
 
+def start_again(host, number, env, stack):
+    """Start a pod under a new address, as Kubernetes does."""
+    Path("hosts").write_text(re.sub(rf"\S+(?= {host.name})", f"10.0.0.{number}", Path("hosts").read_text()))
+    return start(host, number, env, stack)[0]
+
+
 def replace_lost_volume(section, hosts, nodes, env, stack):
     """Follow the README's steps for replacing fencepost-1. ``kubectl`` is emulated with network namespaces."""
     prepare, restart, add = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
@@ -122,17 +132,55 @@ def replace_lost_volume(section, hosts, nodes, env, stack):
         node.kill()
         node.wait()
         shutil.rmtree(host.name)
-        Path("hosts").write_text(re.sub(rf"\S+(?= {host.name})", f"10.0.0.{number}", Path("hosts").read_text()))
-        return start(host, number, env, stack)[0]
+        return start_again(host, number, env, stack)
 
     empty = lose_volume(nodes[1], lost, 4)
     tool("bash", "-ec", kubectl + prepare, env=env)
     keys = " ".join(f"/etc/fencepost/{each}" for each in re.findall(r"--from-file=(\S+)", restart))
     files = dict(each.split("=") for each in tool("bash", "-ec", f"{definitions}echo {keys}").split())
     assert files.keys() < lost.files.keys()
-    lose_volume(empty, lost._replace(files=lost.files | files), 5)
+    hosts[1] = lost._replace(files=lost.files | files)
+    nodes[1] = lose_volume(empty, hosts[1], 5)
     assert "fencepost-0 fencepost-1b fencepost-2" in tool("bash", "-ec", definitions + add, env=env)
-    return "10.0.0.5"
+
+
+def roll_out(section, hosts, nodes, env, stack, is_ready):
+    """Run the README's loop while fencepost-2 is down. This function does the work of ``kubectl``."""
+    [block] = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
+    functions, in_order = block.rstrip().rsplit("\n", 1)
+    numbers, deleted = itertools.count(6), []
+
+    def kubectl(verb, *words):
+        index = int(re.search(r"fencepost-(\d)", " ".join(words))[1])
+        if verb == "exec":
+            command = [each.replace("/etc/", f"{Path.cwd()}/{hosts[index].name}/etc/") for each in words[2:]]
+            enter = "nsenter", "--target", str(nodes[index].pid), "--net", "--mount"
+            with open("output", "w") as output:
+                return subprocess.run([*enter, *command], env=env, stdout=output, check=False).returncode
+        if verb == "delete":
+            assert all(is_ready(host) for host in hosts if host is not hosts[index]), "the majority is gone"
+            deleted.append(index)
+            nodes[index].terminate()
+            nodes[index].wait()
+            nodes[index] = start_again(hosts[index], next(numbers), env, stack)
+        else:
+            assert verb == "wait"
+            eventually(lambda: is_ready(hosts[index]), within_s=60, what="the pod")
+        Path("output").write_text("")
+        return 0
+
+    def run(line):
+        script = f"{ASKING_KUBECTL}{functions}\n{line} >&2"
+        with subprocess.Popen(["bash", "-c", script], stdin=PIPE, stdout=PIPE, text=True) as shell:
+            for request in shell.stdout:
+                print(kubectl(*request.split()[2:]), file=shell.stdin, flush=True)
+        return shell.returncode
+
+    nodes[2].kill()
+    nodes[2].wait()
+    eventually(lambda: is_ready(hosts[0]) and is_ready(hosts[1]), within_s=60, what="the other pods")
+    assert (run(in_order), deleted) == (1, [])
+    assert (run(re.search(r"`(roll .*?)`", section)[1]), deleted) == (0, [2, 0, 1])
 
 
 @pytest.mark.parametrize(("title", "read"), [("systemd", systemd), ("Compose", compose), ("Kubernetes", kubernetes)])
@@ -145,6 +193,7 @@ def test_the_deployment_forms_a_cluster_that_refuses_callers_without_credentials
     env = environment() | {"PATH": f"{sys.prefix}/bin:{os.environ['PATH']}"}
     steps = (DEPLOY / "README.md").read_text().split(f"## {title}\n")[1].split("\n## ")[0].replace("\\\n", "")
     steps, _, lost_volume = steps.partition("### A pod whose volume is lost")
+    steps, _, rollout = steps.partition("### Roll out a change")
     Path("resources.toml").write_text(LEDGER.replace("ledger.db", str(tmp_path / "ledger.db")))
     tool("bash", "-ec", "\n".join(re.findall(r"^fencepost .*", steps, re.MULTILINE)), env=env)
     hosts = {f"10.0.0.{number}": host for number, host in enumerate(read(steps), 1)}
@@ -159,6 +208,10 @@ def test_the_deployment_forms_a_cluster_that_refuses_callers_without_credentials
         transport = httpx.HTTPTransport(verify=context, retries=6)
         return stack.enter_context(httpx.Client(transport=transport, timeout=60))
 
+    def is_ready(host):
+        address = re.search(rf"\S+(?= {host.name})", Path("hosts").read_text())[0]
+        return stranger.get(f"https://{address}:7201/readyz").is_success
+
     with ExitStack() as stack:
         started = [start(host, number, env, stack, new=True) for number, host in enumerate(hosts.values(), 1)]
         nodes, checks = zip(*started, strict=True)
@@ -172,14 +225,20 @@ def test_the_deployment_forms_a_cluster_that_refuses_callers_without_credentials
             assert admin.get(f"{base}/v1/commands").status_code == 200  # A follower must reach the leader to answer.
             assert list(Path(host.name, "var/lib/fencepost").glob("*/identity"))
         if title == "Kubernetes":
-            address = replace_lost_volume(lost_volume, list(hosts.values()), nodes, env, stack)
-            eventually(lambda: stranger.get(f"https://{address}:7201/readyz").is_success, within_s=60, what="the pod")
+            pods, nodes = list(hosts.values()), list(nodes)
+            replace_lost_volume(lost_volume, pods, nodes, env, stack)
+            eventually(lambda: is_ready(pods[1]), within_s=60, what="the pod")
+            roll_out(rollout, pods, nodes, env, stack, is_ready)
         submit = ("fencepost", "submit", "ledger", "credit", '{"cents": 1}', "--context", "cluster/fencepost.toml")
         assert "succeeded" in tool(*WITH_HOSTS, *submit, env=env)
 
 
 def test_the_kubernetes_objects_match_the_schema():
     tool(f"{sys.prefix}/bin/kubernetes-validate", "--strict", DEPLOY / "kubernetes/fencepost.yaml")
+
+
+def test_kubernetes_restarts_no_pod_by_itself():
+    assert documents("kubernetes/fencepost.yaml")[-1]["spec"]["updateStrategy"]["type"] == "OnDelete"
 
 
 def test_compose_accepts_its_file():
