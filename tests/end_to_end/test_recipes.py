@@ -61,7 +61,10 @@ class Server(gunicorn.app.base.BaseApplication):
         return app
 Server().run()
 """,
-    "run_uvicorn.py": """import sys, uvicorn, mysite.asgi
+    # A worker repeats the top of this module, and uvicorn kills it if that takes five seconds. Its reloader does not.
+    "run_uvicorn.py": """import sys, uvicorn
+if sys.argv[2] == "reload" or __name__ == "__main__":
+    import mysite.asgi
 if __name__ == "__main__":
     options = {"reload": True} if sys.argv[2] == "reload" else {"workers": 2}
     uvicorn.run("mysite.asgi:application", port=int(sys.argv[1]), **options)

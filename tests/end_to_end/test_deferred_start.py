@@ -1,0 +1,122 @@
+"""What ``Node.single(...).start()`` does and logs when a server's workers do not or cannot run the node."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from fencepost import Node, Outbox
+from fencepost.jepsen.cluster.local import free_peer_addresses
+
+from ..waiting import eventually
+
+pytestmark = pytest.mark.endure
+
+APP = """
+import logging, os, pathlib
+from fencepost import Node, Outbox
+from fencepost.runtime.application.hosts import start as deferring
+
+logging.basicConfig(filename="log", level="INFO")
+deferring.CHILD_START_S = 0.3
+single = Node.single("data", outbox=Outbox(), address=os.environ["ADDRESS"], http=False)
+
+async def app(scope, receive, send):
+    pathlib.Path("serving").touch()
+    raise NotImplementedError("no lifespan")
+"""
+IN_MAIN_ONLY = """
+if __name__ == "__main__":
+    import signal, time, uvicorn
+    from fencepost.runtime.application.single import POLL_S
+
+    def report(*_):
+        time.sleep(5 * POLL_S)
+        logging.info("the parent has the node: %s", single.node is not None)
+
+    single.start()
+    signal.signal(signal.SIGALRM, report)
+    uvicorn.run("app:app", uds="app.sock", workers=2)
+"""
+WORKER_WITHOUT_HOOK = """
+import signal
+from gunicorn.workers.sync import SyncWorker
+
+class Worker(SyncWorker):
+    def init_process(self):
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.pause()
+"""
+GUNICORN = "-m", "gunicorn", "--preload", "--bind", "unix:app.sock", "app:app"
+
+
+@pytest.fixture(autouse=True)
+def address(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with ExitStack() as stack:
+        monkeypatch.setenv("ADDRESS", free_peer_addresses(["node"], reserved=stack)["node"])
+        yield os.environ["ADDRESS"]
+
+
+@contextmanager
+def running(program, *words):
+    Path("app.py").write_text(APP + program)
+    Path("log").touch()
+    with subprocess.Popen([sys.executable, *words]) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def logged(text):
+    return eventually(
+        lambda: next((line for line in Path("log").read_text().splitlines() if text in line), None),
+        within_s=60,
+        what=text,
+    )
+
+
+def test_a_deferred_start_that_never_happens_is_a_warning():
+    Path("odd.py").write_text(WORKER_WITHOUT_HOOK)
+    with running("single.start()", *GUNICORN, "--worker-class", "odd.Worker", "--graceful-timeout", "1"):
+        assert "server='gunicorn'" in logged("INFO:fencepost.embedding:node_start_deferred")
+        logged("WARNING:fencepost.embedding:node_not_started")
+
+
+def test_a_deferred_start_is_no_warning_while_another_process_runs_the_node(address):
+    program = "single.start()\nimport threading\nfor each in threading.enumerate()[1:]: each.join()"
+    with (
+        Node.single("data", outbox=Outbox(), address=address, http=False),
+        running(program, *GUNICORN, "--check-config") as gunicorn,
+    ):
+        assert gunicorn.wait(timeout=60) == 0
+    assert "node_start_deferred" in Path("log").read_text()
+    assert "node_not_started" not in Path("log").read_text()
+
+
+def test_a_skipped_start_is_logged():
+    with running("import flask\napp = flask.Flask(__name__)\nsingle.start()", "-m", "flask", "routes") as flask:
+        assert flask.wait(timeout=60) == 0
+    assert "INFO:fencepost.embedding:node_start_skipped" in Path("log").read_text()
+
+
+def test_a_parent_keeps_a_node_that_its_workers_do_not_start():
+    with running(IN_MAIN_ONLY, "app.py") as parent:
+        eventually(Path("serving").exists, within_s=60, what="a worker")
+        parent.send_signal(signal.SIGALRM)
+        assert logged("the parent has the node").endswith("True")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="gunicorn changes its workers' user only as root")
+def test_the_master_keeps_a_node_whose_files_its_workers_cannot_open(address):
+    with Node.single("data", outbox=Outbox(), address=address, http=False):
+        pass
+    with running("single.start()", *GUNICORN, "--user", "nobody") as master:
+        logged("WARNING:fencepost.embedding:node_runs_in_master")
+        eventually(lambda: Path("data/lock").read_text() == f"process {master.pid}\n", within_s=60, what="the node")
