@@ -50,7 +50,12 @@ EARLY = [
 AFTER_FORK = "gunicorn --config post_fork.py mysite.asgi --bind 127.0.0.1:8000 -k uvicorn.workers.UvicornWorker"
 VARIANTS += [("Django", AFTER_FORK, "", "SIGTERM")]
 PROGRAMS = {
-    "imports.py": "import app\ndel app\npost_worker_init = lambda worker: open('own-hook', 'w').close()\n",
+    "imports.py": """import sys
+sys.path.append(".")
+import app
+if "gunicorn" in sys.modules:
+    post_worker_init = lambda worker: open("own-hook", "w").close()
+""",
     "post_fork.py": "def post_fork(server, worker):\n    import mysite.asgi\n",
     "run_gunicorn.py": """import sys, gunicorn.app.base
 from app import app
@@ -155,7 +160,7 @@ class Site:
         return status_of(f"{client_address(self.node, HTTP_PORT_OFFSET)}/readyz") == 200
 
     def process_with_node(self):
-        """A lock's note outlives its holder, so it is read between two signs of a node."""
+        """The lock file still names a process that has ended, so it counts only while a node answers."""
         eventually(lambda: status_of(self.web) in (200, 404) and self.is_ready(), within_s=90, what="the site")
         note = Path("data/lock").read_text()
         return int(note.split()[1]) if note and self.is_ready() else None
@@ -171,6 +176,12 @@ class Site:
         yield
         eventually(lambda: not self.is_ready(), within_s=60, what="the node's stop")
         Path(name).unlink()
+
+    def results(self, names):
+        with Node.single("data", outbox=Outbox(), address=self.node), SyncClient([client_address(self.node)]) as client:
+            found = {name: client.get(name) for name in names}
+        assert {name: each.state for name, each in found.items()} == dict.fromkeys(names, "succeeded")
+        return {name: each.result for name, each in found.items()}
 
 
 def status_of(address):
@@ -218,13 +229,22 @@ def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, comm
             else:
                 server.send_signal(signal.Signals[stop])
         server.wait(timeout=30)
-    with Node.single("data", outbox=Outbox(), address=site.node), SyncClient([client_address(site.node)]) as client:
-        for name, code in expected.items():
-            found = client.get(name)
-            assert (name, found.state) == (name, "succeeded")
-            assert found.result[0] == code
-            assert found.result[1] != parent
+    for name, (code, process) in site.results(expected).items():
+        assert code == expected[name]
+        assert process != parent
     assert Path("own-hook").exists() == preloads
+
+
+def test_a_second_sigterm_does_not_cut_off_a_handler_in_a_worker_of_hypercorn(site):
+    """Hypercorn's own two signals are so close that they often arrive as one."""
+    site.write("Flask")
+    with site.served("hypercorn app:app --bind 127.0.0.1:8000") as server:
+        with site.sending("held", server.pid):
+            os.kill(worker := site.process_with_node(), signal.SIGTERM)
+            eventually(lambda: not site.is_ready(), within_s=60, what="the node's stop")
+            os.kill(worker, signal.SIGTERM)
+        server.wait(timeout=30)
+    assert site.results(["held"]) == {"held": ["old code", worker]}
 
 
 # Like Flask-Migrate, the application itself adds the group "db", so Flask loads it before it knows the command.
