@@ -170,17 +170,22 @@ def roll_out(section, hosts, nodes, env, stack, is_ready):
         return 0
 
     def run(line):
+        """Returns the loop's status, and the calls of ``kubectl`` that failed."""
+        failed = []
         script = f"{ASKING_KUBECTL}{functions}\n{line} >&2"
         with subprocess.Popen(["bash", "-c", script], stdin=PIPE, stdout=PIPE, text=True) as shell:
             for request in shell.stdout:
-                print(kubectl(*request.split()[2:]), file=shell.stdin, flush=True)
-        return shell.returncode
+                if status := kubectl(*request.split()[2:]):
+                    failed.append((request.partition(" -- ")[2].partition(" --")[0], status))
+                print(status, file=shell.stdin, flush=True)
+        return shell.returncode, failed
 
     nodes[2].kill()
     nodes[2].wait()
     eventually(lambda: is_ready(hosts[0]) and is_ready(hosts[1]), within_s=60, what="the other pods")
-    assert (run(in_order), deleted) == (1, [])
-    assert (run(re.search(r"`(roll .*?)`", section)[1]), deleted) == (0, [2, 0, 1])
+    assert run(in_order) == (1, [("fencepost check quorum-critical fencepost-0", 8)])
+    assert run(re.search(r"`(roll .*?)`", section)[1]) == (0, [])
+    assert deleted == [2, 0, 1]
 
 
 @pytest.mark.parametrize(("title", "read"), [("systemd", systemd), ("Compose", compose), ("Kubernetes", kubernetes)])
