@@ -35,7 +35,7 @@ def dashboard_queries():
 
 def tool(name, *arguments, **options):
     """The output of a program that must succeed."""
-    if not shutil.which(name):
+    if not shutil.which(name, path=options.get("env", {}).get("PATH")):
         pytest.skip(f"{name} is not installed")
     ran = subprocess.run([name, *arguments], capture_output=True, text=True, check=False, **options)
     assert ran.returncode == 0, ran.stdout + ran.stderr

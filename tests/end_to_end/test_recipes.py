@@ -42,8 +42,8 @@ EARLY = [
     ("Flask", "gunicorn --config imports.py app:app --bind 127.0.0.1:8000 --workers 2", "SIGHUP", "SIGTERM"),
     ("Flask", "python run_gunicorn.py 8000", "", "SIGTERM"),
     ("Flask", "uwsgi --shared-import app -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2", "", "Ctrl-C"),
-    ("Django", "python run_uvicorn.py 8000 reload", "Save a file", "Ctrl-C"),
-    ("Django", "python run_uvicorn.py 8000 workers", "SIGHUP", "SIGTERM"),
+    ("Django", "python run_uvicorn.py --reload --port 8000", "Save a file", "Ctrl-C"),
+    ("Django", "python run_uvicorn.py --workers 2 --port 8000", "SIGHUP", "SIGTERM"),
     ("Flask", "hypercorn --reload app:app --bind 127.0.0.1:8000", "Save a file", "Ctrl-C"),
     ("Flask", "hypercorn --config file:imports.py app:app --bind 127.0.0.1:8000 --workers 2", "", "SIGTERM"),
 ]
@@ -66,13 +66,9 @@ class Server(gunicorn.app.base.BaseApplication):
         return app
 Server().run()
 """,
-    # A worker repeats the top of this module, and uvicorn kills it if that takes five seconds. Its reloader does not.
-    "run_uvicorn.py": """import sys, uvicorn
-if sys.argv[2] == "reload" or __name__ == "__main__":
-    import mysite.asgi
+    "run_uvicorn.py": """import sys, uvicorn, mysite.asgi
 if __name__ == "__main__":
-    options = {"reload": True} if sys.argv[2] == "reload" else {"workers": 2}
-    uvicorn.run("mysite.asgi:application", port=int(sys.argv[1]), **options)
+    uvicorn.main(["mysite.asgi:application", *sys.argv[1:]])
 """,
 }
 
@@ -199,6 +195,8 @@ def site(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("UWSGI_BINARY_PATH", sys.executable)  # Otherwise a reload of pyuwsgi leaves its environment.
+    # uvicorn abandons a reload if a new worker is not ready within five seconds, which a busy machine exceeds.
+    monkeypatch.setenv("UVICORN_TIMEOUT_WORKER_HEALTHCHECK", "60")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     with ExitStack() as stack:
         yield Site(free_peer_addresses(["node", "web"], reserved=stack))
