@@ -26,7 +26,7 @@ from .files import DEPLOY, JOIN_NETWORK, UNIT, documents, tool
 pytestmark = pytest.mark.endure
 
 WITH_HOSTS = ("unshare", "--mount", "sh", "-ec", 'mount --bind hosts /etc/hosts; exec "$@"', "sh")
-ASKING_KUBECTL = 'exec 3>&1; kubectl() { echo "$@" >&3; read status || exit 2; cat output; return $status; }\n'
+ASKING_KUBECTL = 'exec 3>&1; kubectl() { shift 2; echo "$@" >&3; read status || exit 2; cat output; return $status; }\n'
 """Passes its arguments to the test, and takes its output and status from there."""
 
 
@@ -139,7 +139,10 @@ def replace_lost_volume(section, hosts, nodes, env, stack):
     keys = " ".join(f"/etc/fencepost/{each}" for each in re.findall(r"--from-file=(\S+)", restart))
     files = dict(each.split("=") for each in tool("bash", "-ec", f"{definitions}echo {keys}").split())
     assert files.keys() < lost.files.keys()
-    hosts[1] = lost._replace(files=lost.files | files)
+    hosts[:] = [host._replace(files=host.files | files) for host in hosts]
+    for host in hosts[0], hosts[2]:  # Kubernetes updates the secret in the running pods.
+        for target, source in files.items():
+            shutil.copy(source, f"{host.name}{target}")
     nodes[1] = lose_volume(empty, hosts[1], 5)
     assert "fencepost-0 fencepost-1b fencepost-2" in tool("bash", "-ec", definitions + add, env=env)
 
@@ -175,7 +178,7 @@ def roll_out(section, hosts, nodes, env, stack, is_ready):
         script = f"{ASKING_KUBECTL}{functions}\n{line} >&2"
         with subprocess.Popen(["bash", "-c", script], stdin=PIPE, stdout=PIPE, text=True) as shell:
             for request in shell.stdout:
-                if status := kubectl(*request.split()[2:]):
+                if status := kubectl(*request.split()):
                     failed.append((request.partition(" -- ")[2].partition(" --")[0], status))
                 print(status, file=shell.stdin, flush=True)
         return shell.returncode, failed
