@@ -161,7 +161,8 @@ def roll_out(section, hosts, nodes, env, stack, is_ready):
             with open("output", "w") as output:
                 return subprocess.run([*enter, *command], env=env, stdout=output, check=False).returncode
         if verb == "delete":
-            assert all(is_ready(host) for host in hosts if host is not hosts[index]), "the majority is gone"
+            others = {0, 1, 2} - {index}
+            assert all(nodes[each].poll() is None and is_ready(hosts[each]) for each in others), "the majority is gone"
             deleted.append(index)
             nodes[index].terminate()
             nodes[index].wait()
