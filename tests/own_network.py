@@ -1,6 +1,7 @@
 """Keeps tests that listen on every interface off the machine's network."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -22,7 +23,7 @@ def in_own_network(request):
         pytest.skip("cannot create a network namespace")
     # With the default folder, pytest would delete the files of earlier runs at its end, racing with others that do so.
     folder = request.getfixturevalue("tmp_path_factory").mktemp("net")
-    options = ["-p", "no:cacheprovider", f"--basetemp={folder}", "-m", ""]
+    options = ["-p", "no:cacheprovider", f"--basetemp={folder}", "-m", "", "-rsfE"]
     ran = subprocess.run(
         [*_UNSHARE, sys.executable, "-m", "pytest", *options, request.node.nodeid],
         cwd=request.config.rootpath,
@@ -32,4 +33,6 @@ def in_own_network(request):
         check=False,
     )
     assert ran.returncode == 0, ran.stdout + ran.stderr
+    if skipped := re.search(r"^SKIPPED .*", ran.stdout, re.MULTILINE):
+        pytest.skip(skipped[0])
     return False

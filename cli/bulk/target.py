@@ -28,6 +28,7 @@ class Target:
     """Why those fields are not known."""
     may_have_scheduled: bool = True
     """False if the resource is known to have no scheduled command."""
+    is_paused: bool = False
 
     @classmethod
     async def look_up(cls, client: Client, resource: str, effect: str, timeout_s: float) -> Target:
@@ -40,6 +41,7 @@ class Target:
                 return
             target.unknown_name = unknown_name(resources, resource, effect)
             target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0
+            target.is_paused = resource in resources and resources[resource].pause is not None
 
         async def ask_fields() -> None:
             try:
@@ -64,7 +66,8 @@ async def with_checked_header(
 ) -> AsyncIterator[Row | Refusal]:
     """Stop the run if a CSV header lacks a field of the effect, because every row would fail and use up its id.
 
-    A row whose id the cluster knows has nothing to lose. It may have succeeded under an earlier definition.
+    A row whose id the cluster knows has nothing to lose. It may have succeeded under an earlier definition. At a
+    paused resource nothing fails yet, and the effect may be about to change, so the run only warns.
     """
     fits = False
     async for row in rows:
@@ -72,7 +75,10 @@ async def with_checked_header(
             if target.failure and not target.unknown_name:
                 warn(f"the CSV header is not compared with the effect: {target.failure}")
             fits = not (misfit := target.misfit(row.command))
-            if misfit and not await _is_known(client, row.command.operation_id):
+            if misfit and target.is_paused:
+                fits = True
+                warn(f"line {row.line}: {misfit}; change the effect or cancel the commands before you resume it")
+            elif misfit and not await _is_known(client, row.command.operation_id):
                 error = CommandInvalid(f"{misfit}; correct the CSV header, or pass --allow-missing-fields")
                 yield Refusal(row.line, row.command.operation_id, error, stops_run=True)
                 return

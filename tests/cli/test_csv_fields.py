@@ -48,6 +48,7 @@ def test_the_check_can_be_turned_off_and_lets_known_ids_pass(refunds, tmp_path):
     source = write(tmp_path / "rows", ["id,cents", "early-1,5", "early-2,6"])
     refunds.call("resource.pause", name="ledger")
     try:
+        refunds.tap.rewrite["status"] = _without_pause  # A pause alone would let the file pass.
         first = bulk(refunds, source, "--wait", "committed", "--allow-missing-fields")
         again = bulk(refunds, source, "--wait", "committed")
     finally:
@@ -97,3 +98,17 @@ def test_a_formatted_number_is_recognised(cell):
 @pytest.mark.parametrize("cell", [*OTHER.split("|"), "$" + "1" * CELL_CHARACTERS_MAX])
 def test_a_plain_number_or_other_text_is_not(cell):
     assert not is_formatted_number(cell)
+
+
+def test_a_paused_resource_takes_a_file_that_its_effect_does_not_fit_yet(refunds, tmp_path):
+    source = write(tmp_path / "rows", ["id,cents", "ahead-1,5", "ahead-2,6"])
+    refunds.call("resource.pause", name="ledger")
+    try:
+        result = run("submit", "ledger", "credit", "--bulk", source, "--wait", "committed", "--endpoints", refunds.endpoints)
+    finally:
+        refunds.call("resource.resume", name="ledger")
+    assert (result.exit_code, result.stderr.count("the effect needs 'amount'")) == (0, 1)
+
+
+def _without_pause(status):
+    return status | {"resources": {name: each | {"pause": None} for name, each in status["resources"].items()}}
