@@ -104,7 +104,9 @@ def test_a_paused_resource_takes_a_file_that_its_effect_does_not_fit_yet(refunds
     source = write(tmp_path / "rows", ["id,cents", "ahead-1,5", "ahead-2,6"])
     refunds.call("resource.pause", name="ledger")
     try:
-        result = run("submit", "ledger", "credit", "--bulk", source, "--wait", "committed", "--endpoints", refunds.endpoints)
+        result = run(
+            "submit", "ledger", "credit", "--bulk", source, "--wait", "committed", "--endpoints", refunds.endpoints
+        )
     finally:
         refunds.call("resource.resume", name="ledger")
     assert (result.exit_code, result.stderr.count("the effect needs 'amount'")) == (0, 1)
