@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from queue import SimpleQueue
 from typing import Any, Protocol, TypeVar
 
 Completion = Callable[[Any, BaseException | None], None]
@@ -44,7 +44,7 @@ class ThreadRunner:
     def __init__(self, node_loop: asyncio.AbstractEventLoop, name: str, *, close_timeout_s: float = 2.0) -> None:
         self._node_loop = node_loop
         self._close_timeout_s = close_timeout_s
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._closed = False
         # Use a daemon thread, so that work that hangs cannot keep the process from exiting.
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)

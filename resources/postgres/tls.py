@@ -18,17 +18,6 @@ from .url import UnusableUrl
 _OPTIONAL = ("disable", "allow", "prefer")
 
 
-class _Context(ssl.SSLContext):
-    host = ""
-    """The host name that the server's certificate must have. With ``hostaddr``, the driver knows only the IP address.
-    """
-
-    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        if self.host:
-            options["server_hostname"] = self.host
-        return super().wrap_bio(*arguments, **options)
-
-
 def ssl_mode(parameters: Mapping[str, str], tls: TlsFiles) -> str:
     """The effective ``sslmode``. Raises :class:`UnusableUrl` if it is too weak for the other TLS settings."""
     system = tls.ca_file is None and parameters.get("sslrootcert") == "system"
@@ -50,8 +39,7 @@ def transports(parameters: Mapping[str, str], tls: TlsFiles, host: str) -> list[
     mode = ssl_mode(parameters, tls)
     if mode == "disable" or host.startswith("/"):
         return [False]
-    context = _Context(ssl.PROTOCOL_TLS_CLIENT)
-    context.host = host
+    context = _context_for(host)
     context.check_hostname = mode == "verify-full"
     context.set_alpn_protocols(["postgresql"])
     context.minimum_version = _version(parameters.get("ssl_min_protocol_version", "TLSv1.2"))
@@ -75,6 +63,19 @@ def transports(parameters: Mapping[str, str], tls: TlsFiles, host: str) -> list[
     if mode == "allow":
         return [False, context]
     return [context, False] if mode == "prefer" else [context]
+
+
+def _context_for(host: str) -> ssl.SSLContext:
+    """A context that expects ``host`` in the certificate. With ``hostaddr``, the driver knows only the IP address."""
+
+    # gevent may replace the base class after this module is imported, and the original's settings then recurse forever.
+    class Context(ssl.SSLContext):
+        def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+            if host:
+                options["server_hostname"] = host
+            return super().wrap_bio(*arguments, **options)
+
+    return Context(ssl.PROTOCOL_TLS_CLIENT)
 
 
 def _trust(context: ssl.SSLContext, parameters: Mapping[str, str], root: str, setting: str) -> None:

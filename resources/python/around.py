@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any
 
+from ...base.forks import PerProcess
 from ...base.tracing import continuing
 
 AroundHook = Callable[[Any], AbstractContextManager[Any] | Iterator[Any]]
@@ -18,7 +19,8 @@ handler, query or claim hook that it surrounds."""
 Work = Callable[[], Awaitable[Any]]
 
 _SUPPRESSED = "an around hook suppressed an exception, so the outcome is unknown"
-_this_thread = threading.local()
+_THIS_THREAD = PerProcess(lambda: threading.local())
+"""It is made on first use, because gevent may replace the class after this module is imported."""
 
 
 def within(hooks: Sequence[AroundHook], context: Any, work: Work, *, on_thread: bool) -> Awaitable[Any]:
@@ -75,7 +77,8 @@ def _renew_django_connections() -> None:
     with suppress(Exception):  # A failure to close a connection must not change the attempt's outcome.
         db = sys.modules["django.db"]
         db.close_old_connections()
-        vars(_this_thread).setdefault("kept", _KeptConnections()).update(db.connections.all(initialized_only=True))
+        kept = vars(_THIS_THREAD.get()).setdefault("kept", _KeptConnections())
+        kept.update(db.connections.all(initialized_only=True))
 
 
 async def with_django_thread(work: Awaitable[Any]) -> Any:

@@ -66,7 +66,7 @@ class SqliteResource(LedgerAdapter):
         cluster_id: str,
         *,
         busy_timeout_ms: int = 2_000,
-        pause: Callable[[float], None] = time.sleep,
+        pause: Callable[[float], None] | None = None,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
@@ -81,7 +81,7 @@ class SqliteResource(LedgerAdapter):
             busy_timeout_ms=busy_timeout_ms,
             foreign_keys=settings.foreign_keys,
         )
-        self._pause = pause
+        self._pause = pause or time.sleep
         self._claimed_generation = 0
         self._guard = Guard(name)
         self._lookups = Lookups()

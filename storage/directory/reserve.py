@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import threading
 from collections.abc import Callable
 from pathlib import Path
-from threading import Lock
 from typing import TypeVar
 
 from ...base.errors import StorageFull
@@ -39,7 +39,7 @@ class Reserve:
         self._path = root / RESERVE
         self._size = size
         self._snapshots = snapshots
-        self._lock = Lock()
+        self._lock = threading.Lock()
         try:
             self._held = size > 0 and disk.size(self._path) >= size
         except FileNotFoundError:

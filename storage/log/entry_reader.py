@@ -10,10 +10,10 @@ Callers may request only durable, committed entries, which only compaction can r
 
 from __future__ import annotations
 
+import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from threading import Lock
 from typing import NamedTuple
 
 import msgpack
@@ -55,7 +55,7 @@ class EntryIndex:
     """Maps log indexes to records. Updated by the writer or by recovery; any thread may read it."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
+        self._lock = threading.Lock()
         self._points: list[IndexPoint] = []
         self._seeds: dict[int, int] = {}
 

@@ -8,11 +8,11 @@ or the new one.
 from __future__ import annotations
 
 import os
+import queue
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from queue import Empty, SimpleQueue
-from threading import Thread
 from typing import NamedTuple
 
 import msgpack
@@ -104,9 +104,9 @@ class FileLogStore:
         self.sync_times = sync_times
         self._tail = tail
         self._seal_after_s = seal_after_s
-        self._queue: SimpleQueue[Persist | None] = SimpleQueue()
+        self._queue: queue.SimpleQueue[Persist | None] = queue.SimpleQueue()
         self._packer = msgpack.Packer()
-        self._thread: Thread | None = None
+        self._thread: threading.Thread | None = None
         self._stepped = False
         self._on_durable: Callable[[int], None] = lambda sequence: None
         self._on_failure: Callable[[StorageError], None] = lambda error: None
@@ -177,7 +177,7 @@ class FileLogStore:
         """Begin writing. Both callbacks are called on the store's thread and must not block."""
         self._begin(on_durable, on_failure)
         # A daemon thread lets the interpreter exit without close(). For the log, that is the same as a kill.
-        self._thread = Thread(target=self._run, name="fencepost-log", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="fencepost-log", daemon=True)
         self._thread.start()
 
     def start_stepped(self, on_durable: Callable[[int], None], on_failure: Callable[[StorageError], None]) -> None:
@@ -199,7 +199,7 @@ class FileLogStore:
             return False
         try:
             write = self._queue.get_nowait()
-        except Empty:
+        except queue.Empty:
             return False
         self._guard(lambda: self._turn(write))
         return True
@@ -301,7 +301,7 @@ class FileLogStore:
         while not self._ended:
             try:
                 write = self._queue.get(timeout=None if self._sealed else self._seal_after_s)
-            except Empty:
+            except queue.Empty:
                 self._seal()
             else:
                 self._turn(write)
@@ -343,7 +343,7 @@ class FileLogStore:
         while budget > 0:
             try:
                 following = take()
-            except Empty:
+            except queue.Empty:
                 break
             if following is None:
                 closing = True

@@ -40,6 +40,8 @@ VARIANTS = [
 EARLY = [
     ("Django", "gunicorn mysite.asgi --bind 127.0.0.1:8000 --workers 2 --preload --worker-class asgi", "", "SIGTERM"),
     ("Flask", "gunicorn --config imports.py app:app --bind 127.0.0.1:8000 --workers 2", "SIGHUP", "SIGTERM"),
+    ("Flask", "gunicorn -k gevent --preload app:app --bind 127.0.0.1:8000 --workers 2", "", "SIGTERM"),
+    ("Flask", "gunicorn --config imports.py -k gevent app:app --bind 127.0.0.1:8000", "SIGHUP", "SIGTERM"),
     ("Flask", "python run_gunicorn.py 8000", "", "SIGTERM"),
     ("Flask", "uwsgi --shared-import app -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2", "", "Ctrl-C"),
     ("Django", "python run_uvicorn.py --reload --port 8000", "Save a file", "Ctrl-C"),
