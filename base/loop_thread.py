@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
+from importlib import import_module
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -47,7 +48,8 @@ class LoopThread:
             if self._stopped:
                 raise LoopStopped
             if self._running is None:
-                green = _threads_are_greenlets()
+                if green := _threads_are_greenlets():
+                    _patch_lock_of_thread_pools()
                 loop = _cooperative_loop() if green else self._new_loop()
                 thread = threading.Thread(target=self._main, args=(loop, green), name=self._name, daemon=True)
                 try:
@@ -104,6 +106,26 @@ def _threads_are_greenlets() -> bool:
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 
 
+def _patch_lock_of_thread_pools() -> None:
+    """Replace the lock that all thread pools share, if it is older than gevent's patches.
+
+    A pool holds it while it starts a thread, which lets other greenlets run. One that then waited for a native lock
+    would block them all. gevent does this itself only since 26.8, and only in a process without other threads.
+    """
+    pools = vars(import_module("concurrent.futures.thread"))
+    if isinstance(pools.get("_global_shutdown_lock"), sys.modules["gevent.monkey"].get_original("_thread", "LockType")):
+        pools["_global_shutdown_lock"] = threading.Lock()
+
+
+def halt_outside(pid: int) -> None:
+    """Never return in a child of the process ``pid``. Unlike a thread, a greenlet survives a fork.
+
+    It must not end there either, because ``threading`` has forgotten it and would raise.
+    """
+    if os.getpid() != pid:
+        threading.Event().wait()
+
+
 def _cooperative_loop() -> asyncio.AbstractEventLoop:
     """A loop that waits through gevent's selector, so that other greenlets run meanwhile."""
     pid = os.getpid()
@@ -111,9 +133,7 @@ def _cooperative_loop() -> asyncio.AbstractEventLoop:
     class Selector(selectors.DefaultSelector):
         def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
             ready = super().select(timeout)
-            if os.getpid() != pid:
-                # Unlike a thread, a greenlet survives a fork. In the child it would consume the parent's wake-ups.
-                threading.Event().wait()
+            halt_outside(pid)  # A child would consume the parent's wake-ups.
             return ready
 
     return asyncio.SelectorEventLoop(Selector())

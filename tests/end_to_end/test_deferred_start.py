@@ -51,6 +51,19 @@ class Worker(SyncWorker):
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.pause()
 """
+FORKS_UNDER_GEVENT = """
+import threading, time
+from gevent import monkey
+
+monkey.patch_all()
+deferring.leave_to_children(pathlib.Path("data"), "a server")
+child = os.fork()
+time.sleep(2 * deferring.CHILD_START_S)  # Under gevent, every earlier timer of this process fires first.
+if child:
+    for each in threading.enumerate()[1:]:
+        each.join()
+    os.waitpid(child, 0)
+"""
 GUNICORN = "-m", "gunicorn", "--preload", "--bind", "unix:app.sock", "app:app"
 
 
@@ -98,6 +111,13 @@ def test_a_deferred_start_is_no_warning_while_another_process_runs_the_node(addr
         assert gunicorn.wait(timeout=60) == 0
     assert "node_start_deferred" in Path("log").read_text()
     assert "node_not_started" not in Path("log").read_text()
+
+
+def test_under_gevent_only_the_parent_watches_a_deferred_start(capfd):
+    with running(FORKS_UNDER_GEVENT, "app.py") as parent:
+        assert parent.wait(timeout=60) == 0
+    assert Path("log").read_text().count("node_not_started") == 1
+    assert "Traceback" not in capfd.readouterr().err
 
 
 def test_a_skipped_start_is_logged():

@@ -149,6 +149,26 @@ else:
     os._exit(0)
 """
 
+PATCHED_LATE = """
+import asyncio, concurrent.futures.thread, faulthandler, threading
+from gevent import monkey
+from fencepost.base.loop_thread import LoopThread
+from fencepost.resources.common.tls import TlsFiles
+from fencepost.resources.postgres.tls import transports
+
+faulthandler.dump_traceback_later(30, exit=True)
+# Beside another thread, no version of gevent replaces the locks that exist already.
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+monkey.patch_all()
+
+loops = [LoopThread("one"), LoopThread("two")]
+for loop in loops:
+    loop.submit(asyncio.sleep(0)).result()
+assert [call.result() for call in [loop.submit(asyncio.to_thread(int, "7")) for loop in loops]] == [7, 7]
+[context] = transports({"sslmode": "require"}, TlsFiles(), "db.example")
+assert context.minimum_version.name == "TLSv1_2"
+"""
+
 SHOP = """
 [resources.db]
 kind = "sqlite"
@@ -266,6 +286,10 @@ def test_a_site_that_embeds_a_node_survives_a_reload_of_gunicorn(tmp_path, addre
         server.wait()
     assert old[0] != new[0]
     assert (old[1], new[1]) == (1, 2)
+
+
+def test_thread_pools_and_tls_work_if_gevent_patches_after_the_import(tmp_path):
+    run_python(PATCHED_LATE, tmp_path)
 
 
 async def test_a_worker_and_a_sync_client_work_under_gevent(make_cluster, tmp_path, addresses):

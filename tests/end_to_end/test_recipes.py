@@ -41,7 +41,7 @@ EARLY = [
     ("Django", "gunicorn mysite.asgi --bind 127.0.0.1:8000 --workers 2 --preload --worker-class asgi", "", "SIGTERM"),
     ("Flask", "gunicorn --config imports.py app:app --bind 127.0.0.1:8000 --workers 2", "SIGHUP", "SIGTERM"),
     ("Flask", "gunicorn -k gevent --preload app:app --bind 127.0.0.1:8000 --workers 2", "", "SIGTERM"),
-    ("Flask", "gunicorn --config imports.py -k gevent app:app --bind 127.0.0.1:8000", "SIGHUP", "SIGTERM"),
+    ("Django", "gunicorn --config patches.py -k gevent --preload mysite.wsgi --bind 127.0.0.1:8000", "", "SIGTERM"),
     ("Flask", "python run_gunicorn.py 8000", "", "SIGTERM"),
     ("Flask", "uwsgi --shared-import app -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2", "", "Ctrl-C"),
     ("Django", "python run_uvicorn.py --reload --port 8000", "Save a file", "Ctrl-C"),
@@ -58,6 +58,7 @@ import app
 if "gunicorn" in sys.modules:
     post_worker_init = lambda worker: open("own-hook", "w").close()
 """,
+    "patches.py": "import gevent.monkey\ngevent.monkey.patch_all()\n",
     "post_fork.py": "def post_fork(server, worker):\n    import mysite.asgi\n",
     "run_gunicorn.py": """import sys, gunicorn.app.base
 from app import app

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import FrameType
 
 from ....base.logs import get_logger
+from ....base.loop_thread import halt_outside
 from ....storage.directory.formatting import LOCK
 
 CHILD_START_S = 30.0
@@ -50,12 +51,14 @@ def log_skipped(data_dir: Path) -> None:
 
 def leave_to_children(data_dir: Path, server: str) -> None:
     """Log that a child of this process is to run the node, and warn if none does."""
-    log = _LOG.bind(data_dir=str(data_dir), server=server, pid=os.getpid())
+    pid = os.getpid()
+    log = _LOG.bind(data_dir=str(data_dir), server=server, pid=pid)
     log.info("node_start_deferred")
 
     def watch() -> None:
         for _ in range(_CHECKS):
             time.sleep(CHILD_START_S / _CHECKS)
+            halt_outside(pid)
             if is_locked(data_dir / LOCK, against=fcntl.LOCK_SH):
                 return
         log.warning(
