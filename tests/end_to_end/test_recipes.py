@@ -44,6 +44,7 @@ EARLY = [
     ("Django", "gunicorn --config patches.py -k gevent --preload mysite.wsgi --bind 127.0.0.1:8000", "", "SIGTERM"),
     ("Flask", "python run_gunicorn.py 8000", "", "SIGTERM"),
     ("Flask", "uwsgi --shared-import app -w app:app --http-socket 127.0.0.1:8000 -M -p 2 --threads 2", "", "Ctrl-C"),
+    ("Flask", "uwsgi --gevent 9 --gevent-monkey-patch -w app:app --http-socket 127.0.0.1:8000 -M -p 2", "", "Ctrl-C"),
     ("Django", "python run_uvicorn.py --reload --port 8000", "Save a file", "Ctrl-C"),
     ("Django", "python run_uvicorn.py --workers 2 --port 8000", "SIGHUP", "SIGTERM"),
     ("Flask", "hypercorn --reload app:app --bind 127.0.0.1:8000", "Save a file", "Ctrl-C"),

@@ -8,12 +8,14 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from importlib import import_module
 from typing import Any
 
 from ....base.errors import ConfigurationError
 from .start import Start, leave_to_children
+
+_OFF = (b"false", b"off", b"no", b"0")
+"""The values with which a configuration file turns a flag off."""
 
 
 def running() -> Any:
@@ -31,7 +33,19 @@ def adapted(start: Start) -> Start:
     """The start as any process of uWSGI must run it. Raises :class:`ConfigurationError` if none can."""
     if not running().has_threads:
         raise ConfigurationError("uWSGI runs no threads, and the node needs one", next_step="add --enable-threads")
-    return replace(start, run=partial(_without_signals, start.run))
+
+    def run() -> None:
+        _patch_ahead_of_uwsgi()
+        _without_signals(start.run)
+
+    return replace(start, run=run)
+
+
+def _patch_ahead_of_uwsgi() -> None:
+    """With ``--gevent-monkey-patch``, uWSGI patches a worker only after its last hook, which breaks a running node."""
+    uwsgi = running()
+    if uwsgi.worker_id() and "gevent" in uwsgi.opt and uwsgi.opt.get("gevent-monkey-patch", b"0") not in _OFF:
+        import_module("gevent.monkey").patch_all()
 
 
 def _without_signals(start: Callable[[], None]) -> None:
