@@ -117,6 +117,14 @@ def _patch_lock_of_thread_pools() -> None:
         pools["_global_shutdown_lock"] = threading.Lock()
 
 
+def start_in_signal_handler(thread: threading.Thread) -> None:
+    """Starting a thread waits for it. A signal may have interrupted gevent's own loop, where nothing may wait."""
+    if _threads_are_greenlets():
+        sys.modules["gevent"].spawn(thread.start)
+    else:
+        thread.start()
+
+
 def halt_outside(pid: int) -> None:
     """Never return in a child of the process ``pid``. Unlike a thread, a greenlet survives a fork.
 

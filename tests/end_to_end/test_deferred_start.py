@@ -64,6 +64,14 @@ if child:
         each.join()
     os.waitpid(child, 0)
 """
+WAITS_UNDER_GEVENT = """
+import gevent.monkey, signal, time
+
+gevent.monkey.patch_all()
+single.start()
+gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGTERM)
+time.sleep(600)
+"""
 GUNICORN = "-m", "gunicorn", "--preload", "--bind", "unix:app.sock", "app:app"
 
 
@@ -117,6 +125,12 @@ def test_under_gevent_only_the_parent_watches_a_deferred_start(capfd):
     with running(FORKS_UNDER_GEVENT, "app.py") as parent:
         assert parent.wait(timeout=60) == 0
     assert Path("log").read_text().count("node_not_started") == 1
+    assert "Traceback" not in capfd.readouterr().err
+
+
+def test_sigterm_may_interrupt_the_loop_of_gevent(capfd):
+    with running(WAITS_UNDER_GEVENT, "app.py") as program:
+        assert program.wait(timeout=60) == -signal.SIGTERM
     assert "Traceback" not in capfd.readouterr().err
 
 

@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import Any
 
 from ....base.forks import PerProcess
+from ....base.loop_thread import start_in_signal_handler
 from . import gunicorn, uwsgi
 
 
@@ -88,7 +89,7 @@ def _terminate(*_: object) -> None:
         if not _is_hypercorn_worker():  # Hypercorn's second signal is routine, and asks for no haste.
             _restore_sigterm()
         # The interrupted thread must go on, because it may hold a lock or a transaction for which a handler waits.
-        threading.Thread(target=stop_and_die, name="fencepost-stop").start()
+        start_in_signal_handler(threading.Thread(target=stop_and_die, name="fencepost-stop"))
 
 
 def _restore_sigterm() -> None:
