@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from ..base.settings import format_duration
-from ..base.units import SECOND
 from ..outbox.health.facts import Facts, NodeFacts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess, by_severity
-from ..outbox.health.nodes import EXPIRY_S, SEEN_BY_OTHERS, of_reports
+from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports
 from ..outbox.status import Finding, HealthState, Severity
 from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Status, Timing, Tls, retention_text
 
@@ -94,7 +92,6 @@ def _facts_in(status: Status) -> NodeFacts:
         state_digest=status.state_digest,
         configuration=status.configuration,
         tls=status.tls,
-        now_ns=time.time_ns(),
     )
     history = status.history
     facts.cluster_id, facts.incarnation = status.cluster_id, str(status.incarnation)
@@ -114,14 +111,12 @@ def node_facts(
     state_digest: StateDigest | None,
     configuration: ConfigurationStatus,
     tls: Tls,
-    now_ns: int,
 ) -> NodeFacts:
     """What these parts of its status say about a node."""
     differs_from = state_digest.differs_from if state_digest else None
     if differs_from is None:  # An earlier release only counts the differences.
         differs_from = ["another node"] if state_digest and state_digest.differences else []
     reserve = "" if disk.reserve_held else ", and the reserve is used up"
-    expiries = filter(None, (tls.expires_s, tls.authority_expires_s))
     return NodeFacts(
         node=node_id,
         definitions=definitions_digest,
@@ -130,11 +125,16 @@ def node_facts(
         has_machine=state_machine,
         low_disk=f"{disk.free_bytes >> 20} MiB left on its disk{reserve}" if disk.low else "",
         slow_disk=f"a sync of its log takes {disk.sync_ms:.0f} ms" if disk.slow else "",
-        snapshot_error=snapshot_error[:TEXT_LENGTH_MAX],
+        snapshot_error=_sendable(snapshot_error),
         differs_from=differs_from,
-        problems=[each[:TEXT_LENGTH_MAX] for each in configuration.problems[:PROBLEMS_MAX]],
-        reload_error=configuration.reload_error[:TEXT_LENGTH_MAX],
-        needs_restart=configuration.needs_restart,
-        tls_warnings=tls.warnings,
-        expires_soon=any(at_s < now_ns / SECOND + EXPIRY_S for at_s in expiries),
+        problems=[_sendable(each) for each in configuration.problems[:PROBLEMS_MAX]],
+        reload_error=_sendable(configuration.reload_error),
+        needs_restart=[_sendable(each) for each in configuration.needs_restart],
+        tls_warnings=[_sendable(each) for each in tls.warnings],
+        expires_soon=tls.expires_soon,
     )
+
+
+def _sendable(text: str) -> str:
+    """An error may name a file whose name is not valid Unicode, which could not be encoded."""
+    return text[:TEXT_LENGTH_MAX].encode("utf-8", "backslashreplace").decode()

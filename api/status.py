@@ -68,6 +68,8 @@ class Tls(Struct, omit_defaults=True):
     authority_expires_s: int = 0
     plain_connections: int | None = None
     warnings: Sequence[str] = ()
+    expires_soon: bool = False
+    """Whether the renewal of a certificate is overdue."""
 
 
 class Disk(Struct):

@@ -19,7 +19,9 @@ from ..outbox.service.admission import Admission
 from ..outbox.state.backlog import Unplaced
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.enqueued import ENQUEUED_LEVEL
+from ..outbox.state.follow_ups import overtaken_by
 from ..outbox.state.machine import OutboxMachine
+from ..outbox.state.revival import may_be_revived
 from ..outbox.status import Finding, Severity
 from ..raft.core.events import RoleChange
 from ..raft.node.loop import RaftLoop
@@ -128,6 +130,8 @@ class HealthMonitor(LoopObserver):
     def _resource(self, name: str, now_ns: int) -> ResourceFacts:
         counts, limits = self._machine.counts.get(name, {}), self._effects.limits(name)
         defined, refused_ns = limits is not None, self._admission.refused_ns.get(name)
+        failed = self._machine.failed_follow_ups.get(name, {}).values()
+        first = next(iter(failed), None)
         return ResourceFacts(
             defined=defined,
             pending=len(self._machine.pending.get(name, ())),
@@ -135,7 +139,8 @@ class HealthMonitor(LoopObserver):
             in_doubt=counts.get(CommandState.IN_DOUBT, 0),
             pause=self._loop.applier.cluster.pauses.get(name) if defined else None,
             moved_ns=self.progress.moved_ns(name),
-            failed_follow_ups=self._machine.failed_follow_ups.get(name, {}).values(),
+            failed_follow_ups=failed,
+            may_redrive_first=first is not None and may_be_revived(first) and not overtaken_by(self._machine, first),
             backlog_used=backlog_status(self._machine, name, limits).used if limits else 0,
             refused_lately=refused_ns is not None and now_ns < refused_ns + REFUSED_LATELY_NS,
         )

@@ -171,7 +171,6 @@ class NodeQueries:
             state_digest=self._state_digest(),
             configuration=self.configuration(),
             tls=self.tls(),
-            now_ns=self.now_ns(),
         )
 
     @serves(ListMembers)

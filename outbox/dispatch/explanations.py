@@ -41,16 +41,14 @@ def unread_reason(source: str) -> str:
 def oldest_due(state: OutboxState, resource: str, now_ns: int) -> CommandRecord | None:
     """The first unfinished command that is due, and is not behind one that is scheduled for later.
 
-    The scan passes only the others, which ``max_pending`` bounds.
+    The scan passes any number of scheduled commands, which ``max_pending`` bounds, but only some of those behind them.
     """
     pending, backlog = state.pending.get(resource), state.backlogs.get(resource)
     if not pending or not backlog or backlog.not_yet_due(now_ns)[0] + backlog.behind == len(pending):
         return None
-    later: set[str] = set()
-    for command in pending.values():
-        if command.not_before_ns > now_ns:
-            later.add(command.lane)
-        elif not command.lane or command.lane not in later:
+    for command in islice((each for each in pending.values() if each.not_before_ns <= now_ns), SCANNED_MAX):
+        lane = backlog.scheduled_lanes.get(command.lane)
+        if lane is None or command.lane_position <= lane.positions[0]:
             return command
     return None
 

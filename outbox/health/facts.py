@@ -92,6 +92,8 @@ class ResourceFacts:
     """When an attempt last ended one of its commands, or when its last pause ended."""
     failed_follow_ups: Collection[CommandRecord] = ()
     """The follow-ups that have failed, and that no operator has redriven or discarded."""
+    may_redrive_first: bool = False
+    """Whether the first of those can still be sent again."""
     backlog_used: float = 0.0
     """The largest share of any of its limits that is in use."""
     refused_lately: bool = False
@@ -111,8 +113,8 @@ class SourceFacts:
     """Why the rows cannot be counted, although the table can be read."""
     failure: Cause | None = None
     holding: Sequence[Hold] = ()
-    postponing: Collection[str] = ()
-    """The resources for which more rows wait in the table, which are not due yet."""
+    feeds: Collection[str] = ()
+    """The resources for which this leader has taken rows, or has left some in the table."""
     refused: int = 0
     first_refused: tuple[int, str] | None = None
     """The id and the error of the oldest refused row."""

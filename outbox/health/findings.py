@@ -7,7 +7,7 @@ known causes only report sooner, and say more.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 from msgspec.structs import replace
@@ -19,7 +19,6 @@ from ...base.values import suggested
 from ..state.follow_ups import origin_of
 from ..state.loss_table import EFFECT_LOST
 from ..state.record import CommandRecord
-from ..state.revival import may_be_revived
 from ..status import WARNING_SHARE, Finding, Severity
 from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
 from .nodes import of_nodes
@@ -99,7 +98,7 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
                 remedy = f"fencepost command list --state {state} --resource {shlex.quote(name)}"
                 yield Finding("resource", name, Severity.ATTENTION, state, message, remedy)
         if resource.failed_follow_ups:
-            yield _failed_follow_ups(name, resource.failed_follow_ups)
+            yield _failed_follow_ups(name, resource)
         if _refuses(name, resource, facts):
             message = "its backlog has reached its limit, so new commands are refused"
             remedy = "find out why its commands wait, or raise max_pending or max_pending_size"
@@ -118,12 +117,12 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
             yield found("unread-table", f"rows wait in {table}, which no node reads", remedy)
 
 
-def _failed_follow_ups(name: str, commands: Collection[CommandRecord]) -> Finding:
-    first, others = next(iter(commands)), len(commands) - 1
+def _failed_follow_ups(name: str, resource: ResourceFacts) -> Finding:
+    first, others = next(iter(resource.failed_follow_ups)), len(resource.failed_follow_ups) - 1
     more = f", and so {'have' if others > 1 else 'has'} {others:,} more" if others else ""
     message = f"{_named(first)} has failed{more}: {first.error}".removesuffix(": ")
     remedy = f"to dismiss it, run:  {suggested('command discard', first.operation_id)}"
-    if may_be_revived(first):
+    if resource.may_redrive_first:
         remedy = f"fix the cause and run:  {suggested('command redrive', first.operation_id)}; {remedy}"
     return Finding("resource", name, Severity.ATTENTION, "failed-follow-up", message, remedy, first.operation_id)
 
@@ -132,9 +131,7 @@ def _refuses(name: str, resource: ResourceFacts, facts: Facts) -> bool:
     """A source keeps a resource full while it has a backlog. That harms nobody until somebody else is refused."""
     if resource.backlog_used < (WARNING_SHARE if resource.refused_lately else 1) or name in facts.overbooked:
         return False
-    sources = facts.sources.values()
-    is_fed = any(name in each.postponing or any(hold.full == name for hold in each.holding) for each in sources)
-    return resource.refused_lately or not is_fed
+    return resource.refused_lately or not any(name in each.feeds for each in facts.sources.values())
 
 
 def known_causes(facts: Facts) -> Iterator[Finding]:

@@ -17,12 +17,11 @@ from ..status import Finding, Severity
 from .facts import Facts, NodeFacts
 
 LAG_ENTRIES_MAX = 10_000
-EXPIRY_S = 7 * 86_400
-"""A certificate waits for a person once it expires within this time. The warnings before that are notices."""
 
 _PASSING = frozenset({"definitions", "retention", "timing", "machine-missing", "lagging", "clock-skew"})
 SEEN_BY_OTHERS = frozenset({"silent", "lagging"})
 """The causes that :func:`of_reports` does not find."""
+_RELOAD = "correct that, and restart the node or, if it has a file, run:  fencepost node reload"
 _HISTORY = "fencepost explain HISTORY_CONFLICT"
 
 _SHARED: dict[str, tuple[str, str, Callable[[NodeFacts], str]]] = {
@@ -128,10 +127,10 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
         message = f"its log is not compacted, because {node.snapshot_error}"
         yield found("snapshot-failed", message, "fencepost explain SNAPSHOT_FAILED")
     for problem in node.problems:
-        yield found("configuration", problem, "correct that, and run:  fencepost node reload")
+        yield found("configuration", problem, _RELOAD)
     if node.reload_error:
         message = f"its last reload was refused: {node.reload_error}"
-        yield found("reload-refused", message, "correct its file, and run:  fencepost node reload")
+        yield found("reload-refused", message, _RELOAD)
     if node.needs_restart:
         yield found("needs-restart", f"needs a restart to apply {', '.join(node.needs_restart)}", "restart it")
     if node.slow_disk:

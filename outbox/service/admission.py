@@ -9,6 +9,7 @@ its kind when the scheduled command ahead of it ends.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -27,6 +28,8 @@ UNDEFINED_NAMES_MAX = 1000
 All such resources together share one set of default limits.
 """
 UNDEFINED = ""
+DUE_RESERVE = 0.1
+"""Due commands may use this share of the limits even if the sum is at its limit."""
 _EMPTY = Backlog()
 
 
@@ -197,13 +200,13 @@ class Admission:
         """The share of its limits that the resource's scheduled commands use."""
         return self._share(name, _SCHEDULED)
 
-    def behind_share(self, name: str) -> float:
-        """The share of its limits that the commands behind the resource's scheduled ones use."""
-        return self._share(name, _BEHIND)
+    def behind_share(self, name: str, more: int, more_bytes: int) -> float:
+        """The share of its limits that the commands behind the resource's scheduled ones would use with some more."""
+        return self._share(name, _BEHIND, more, more_bytes)
 
-    def _share(self, name: str, kind: _Kind) -> float:
+    def _share(self, name: str, kind: _Kind, more: int = 0, more_bytes: int = 0) -> float:
         limits, (commands, payload_bytes) = self._limits(name) or Limits(), self._used(name, kind)
-        return max(commands / limits.commands, payload_bytes / limits.payload_bytes)
+        return max((commands + more) / limits.commands, (payload_bytes + more_bytes) / limits.payload_bytes)
 
     def _count(self, reservation: _Reservation, sign: int) -> None:
         for pool, room in reservation.items():
@@ -245,12 +248,13 @@ class Admission:
         if kind is _DUE and name != UNDEFINED and not self.backlog(name).scheduled:
             return _Room(limits.commands - own[0], limits.payload_bytes - own[1])  # The usual case is kept cheap.
         due, scheduled, behind = (own if each is kind else self._used(name, each) for each in _KINDS)
-        # Scheduled commands can exceed their limit, as when it is lowered. That must not keep out the due ones.
-        commands, payload_bytes = (
-            min(limit - own[at], LIMITS_IN_ALL * limit - due[at] - behind[at] - min(scheduled[at], limit))
-            for at, limit in enumerate(limits)
-        )
-        return _Room(commands, payload_bytes)
+        room = []
+        for at, limit in enumerate(limits):
+            # Scheduled commands can exceed their limit, as when it is lowered. That must take no room from others.
+            in_all = LIMITS_IN_ALL * limit - due[at] - behind[at] - min(scheduled[at], limit)
+            reserved = math.ceil(limit * DUE_RESERVE) - due[at] if kind is _DUE else 0
+            room.append(min(limit - own[at], max(in_all, reserved)))
+        return _Room(room[0], room[1])
 
     def _used(self, name: str, kind: _Kind) -> tuple[int, int]:
         commands, payload_bytes = self._proposed.get((name, kind), 0), self._proposed_bytes.get((name, kind), 0)

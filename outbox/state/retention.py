@@ -13,7 +13,7 @@ from itertools import takewhile
 
 from ...raft.core.entry import Entry
 from .blocks import Run
-from .bookkeeping import drop_loss
+from .bookkeeping import FAILED_FOLLOW_UPS_LEVEL, drop_loss
 from .codec import Retention
 from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
 from .record import CommandRecord
@@ -123,9 +123,13 @@ def _last_forgotten_index(state: OutboxState) -> int:
     """
     archive, ended = state.archive, state.ended
     if archive.count:
-        return archive.record(archive.first, archive.skipped).rows[-1].index - 1
-    tied = takewhile(lambda each: each.finished_ns == ended[0].finished_ns, ended)
-    return min((each.rows[-1].index - 1 for each in tied), default=state.last_applied)
+        oldest = [archive.record(archive.first, archive.skipped)]
+    else:
+        oldest = list(takewhile(lambda each: each.finished_ns == ended[0].finished_ns, ended))
+    if state.level >= FAILED_FOLLOW_UPS_LEVEL:
+        # A command that was amended or dismissed has finished again, and its history does not say at which index.
+        oldest = [each for each in oldest if each.rows[-1].time_ns == each.finished_ns]
+    return min((each.rows[-1].index - 1 for each in oldest), default=state.last_applied)
 
 
 def forget_run(state: OutboxState) -> tuple[int, int]:

@@ -129,7 +129,8 @@ class Reloader:
             except ConfigurationError as error:
                 refusal = self._refusal(error)
                 if not dry_run:
-                    self._error = "; ".join(refusal.tried)
+                    # Without a file, nothing is left to correct, and no later reload could clear the error.
+                    self._error = "; ".join(refusal.tried) if self._node.configuration.source.name else self._error
                     _LOG.error("reload_refused", error=refusal.message, problems=list(refusal.tried))
                 raise refusal from error
             result = Reloaded(

@@ -46,7 +46,7 @@ class SourceHealth:
                 Hold(reason, full, progress.relayed_ns.get(key.partition("\n")[0], self._started_ns), held_ns[full])
                 for key, (_, reason, full) in holding.items()
             ],
-            postponing=progress.postponing,
+            feeds={*progress.relayed_ns, *progress.postponing, *held_ns},
             waiting_since_ns=None if is_starting else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
         )

@@ -23,7 +23,7 @@ from .rows import command_of, marked, notes_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
 from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
-from .window import Pause
+from .window import FEW_LANES, Pause
 
 T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
@@ -99,6 +99,8 @@ class Relay:
         They are never resubmitted: the cluster may have forgotten their ids, and would then execute them again.
         """
         self._stranded = False
+        self._at_end = False
+        """Whether the last read has reached the end of the table."""
         self._search_all = True
         """Whether the whole table has to be searched for cancellations, because reads omit the rows with an error."""
         self._delivered: set[int] = set()
@@ -168,13 +170,19 @@ class Relay:
         """Relay one batch. Returns its size, whether more rows may be ready, and whether it took a due row."""
         skipped = self._skipped = self._submitter.window.skipped
         started, read_ns = asyncio.get_running_loop().time(), self._submitter.now_ns()
-        rows, more = await self._table.read(skipped._replace(paused=[*skipped.paused, *self._unmarked]))
+        # A long list of lanes makes each read slow. At the end of the table, it is cheaper to drop their rows here.
+        window = self._submitter.window
+        paused = window.paused if self._at_end and len(window.waiting) > FEW_LANES else skipped.paused
+        rows, more = await self._table.read(skipped._replace(paused=[*paused, *self._unmarked]))
+        self._at_end = not more
         self._passes.took_s = max(self._passes.took_s, asyncio.get_running_loop().time() - started)
         await self._deliver(rows, more, read_ns)
         if not rows:
             return 0, False, False
         cancelled = self._cancellations.notes  # The sweep takes care of the rows with these ids.
         fresh = [row for row in rows if row[:2] not in self._undeleted and row.operation_id not in cancelled]
+        if window.waiting:
+            fresh = [row for row in fresh if qualified(row.resource, row.lane) not in window.waiting]
         # Scheduled rows have stayed in the table, and no row may overtake one of them in its lane.
         if lanes := {row.lane for row in fresh if row.lane and row.resource in skipped.deferred}:
             first = await self._table.first_ids(lanes, [*(row.id for row in rows), *dict(self._undeleted)])
@@ -298,7 +306,7 @@ class Relay:
         return Submission(command, encode(command), receipt)
 
     def _rewind(self) -> None:
-        self._stranded = False
+        self._stranded = self._at_end = False
         self._unmarked.clear()
         self._table.rewind()
 

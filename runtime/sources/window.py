@@ -30,8 +30,8 @@ LOOKAHEAD_S = 60
 LOOKAHEAD_NS = LOOKAHEAD_S * SECOND
 _GROWTH = 16
 _REFILL_NS = 3 * SECOND
-_FEW_LANES = 2000
-"""If more lanes than this wait for scheduled commands, they are examined only once in ``_REFILL_NS``."""
+FEW_LANES = 2000
+"""If more lanes than this wait for scheduled commands, examining them all is too slow to do it at every read."""
 
 
 class Pause(NamedTuple):
@@ -42,6 +42,13 @@ class Pause(NamedTuple):
     """The resource that lacks room."""
 
 
+class _Wait(NamedTuple):
+    resource: str
+    lane: str
+    position: int
+    """That of the lane's last scheduled command when the wait began; 0 if it was not in the log yet."""
+
+
 @dataclass(slots=True)
 class Admitted:
     """What the rows of one batch have added to the totals so far."""
@@ -50,6 +57,8 @@ class Admitted:
     """The load of the due commands including the batch's, by resource or :func:`~.table.qualified` lane."""
     behind: dict[str, int] = field(default_factory=dict)
     """For each lane with a scheduled command, the load that the batch has added behind it."""
+    all_behind: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """The number and the payload bytes of those commands, by resource."""
 
 
 class Window:
@@ -59,8 +68,12 @@ class Window:
         self._admission = admission
         self.paused: dict[str, Pause] = {}
         """By resource or :func:`~.table.qualified` lane."""
-        self.waiting: dict[str, tuple[str, str]] = {}
-        """The resource and lane of the rows that are skipped until the scheduled commands ahead of them have ended."""
+        self.waiting: dict[str, _Wait] = {}
+        """The lanes whose rows are skipped until the scheduled commands ahead of them have ended."""
+        self._overtaken: set[str] = set()
+        """The lanes that have ended their wait, and have got newer scheduled commands from elsewhere meanwhile. They
+        need no share, or their rows could wait for ever.
+        """
         self._deferred: dict[str, int] = {}
         """The resources whose scheduled rows are skipped, if they are due after this time."""
         self._grown: dict[str, int] = {}
@@ -73,7 +86,7 @@ class Window:
     @property
     def postponing(self) -> set[str]:
         """The resources whose scheduled rows, or the rows behind their scheduled commands, are skipped."""
-        return {*self._deferred, *(resource for resource, _ in self.waiting.values())}
+        return {*self._deferred, *(each.resource for each in self.waiting.values())}
 
     def admits(self, command: Command, batch: Admitted, now_ns: int, *, more: bool) -> bool:
         """Whether the command may be submitted. If not, later reads skip the rows that would not fit either.
@@ -108,13 +121,36 @@ class Window:
 
     def _admits_behind(self, command: Command, lane: str, batch: Admitted) -> bool:
         known = self._admission.backlog(command.resource).scheduled_lanes.get(command.lane)
-        added = batch.behind.get(lane, 0)
+        added, (commands, size) = batch.behind.get(lane, 0), batch.all_behind.get(command.resource, (0, 0))
         is_long = added + (known.load if known else 0) >= LANE_COMMANDS_MAX
-        if is_long or self._admission.behind_share(command.resource) >= SCHEDULED_SHARE:
-            self.waiting[lane] = command.resource, command.lane
+        has_room = self._admission.behind_share(command.resource, commands, size) < SCHEDULED_SHARE
+        if is_long or not (has_room or lane in self._overtaken):
+            self._wait(command)
             return False
         batch.behind[lane] = added + load_of(len(command.payload))
+        batch.all_behind[command.resource] = commands + 1, size + len(command.payload)
         return True
+
+    def _wait(self, command: Command) -> None:
+        key = qualified(command.resource, command.lane)
+        known = self._admission.backlog(command.resource).scheduled_lanes.get(command.lane)
+        self.waiting[key] = _Wait(command.resource, command.lane, known.positions[-1] if known else 0)
+        self._overtaken.discard(key)
+
+    def _end_waits(self) -> bool:
+        """Returns whether a wait has ended."""
+        before = len(self.waiting)
+        if len(self._overtaken) > RESOURCE_COMMANDS_MAX:
+            self._overtaken.clear()
+        for key, wait in list(self.waiting.items()):
+            known = self._admission.backlog(wait.resource).scheduled_lanes.get(wait.lane)
+            if known and not wait.position:
+                self.waiting[key] = wait._replace(position=known.positions[-1])
+            elif not known or known.positions[0] > wait.position:
+                del self.waiting[key]
+                if known:
+                    self._overtaken.add(key)
+        return len(self.waiting) < before
 
     def excess(self, commands: Iterable[Command], now_ns: int) -> int:
         """How many due commands of a batch would not be admitted now. Changes nothing."""
@@ -131,7 +167,7 @@ class Window:
             horizon_ns = now_ns + LOOKAHEAD_NS if command.not_before_ns > now_ns + LOOKAHEAD_NS else now_ns
             self._deferred[resource] = min(horizon_ns, self._deferred.get(resource, horizon_ns))
         elif self._admission.is_behind_scheduled(command):
-            self.waiting[qualified(resource, command.lane)] = resource, command.lane
+            self._wait(command)
         elif resource not in self.paused:
             full = self._admission.full_target((resource, command.effect)) or resource
             self.paused[resource] = Pause(self._load(resource), reason, full)
@@ -148,11 +184,8 @@ class Window:
             if load <= before // 2 or (refill and "\n" not in key and load < RESOURCE_COMMANDS_MAX):
                 self._grown[key], anyway = min(before * _GROWTH, LANE_COMMANDS_MAX), True
                 del self.paused[key]
-        if refill or len(self.waiting) <= _FEW_LANES:
-            backlog = self._admission.backlog
-            for key in [key for key, (name, lane) in self.waiting.items() if lane not in backlog(name).scheduled_lanes]:
-                del self.waiting[key]
-                anyway = True
+        if refill or len(self.waiting) <= FEW_LANES:
+            anyway = self._end_waits() or anyway
         soon_ns = now_ns + LOOKAHEAD_NS // 2
         if anyway or any(at_ns <= soon_ns or self._has_scheduled_room(name) for name, at_ns in self._deferred.items()):
             self._deferred.clear()

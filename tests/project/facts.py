@@ -205,8 +205,9 @@ Two sets of limits apply to a resource's unfinished commands.
 
 `max_pending` and `max_pending_size` apply to every new command, and are set for each resource. Scheduled commands have
 a separate allowance of the same size. So have the commands behind them in their lanes, but all commands together may
-use only twice the limits. Repeats, redrives and follow-ups are never refused, but a command is refused while the
-resource of its follow-up is full. Resources that the leader does not define share one set of default limits.
+use only twice the limits, apart from a tenth that is always left for due commands. Repeats, redrives and follow-ups
+are never refused, but a command is refused while the resource of its follow-up is full. Resources that the leader does
+not define share one set of default limits.
 
 A source stops earlier, because its rows can wait in their table. Its limits are fixed. Commands that were submitted
 directly count towards them, but are not refused by them.

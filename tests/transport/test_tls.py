@@ -274,3 +274,18 @@ async def test_a_node_logs_that_the_certificate_of_a_connected_client_expires(tm
             tls.log_warnings()
         connection.abort("done")
     assert [each["reason"] for each in logs] == ["the certificate of 'shop' expires in 9.0 days; renew it"]
+
+
+@pytest.mark.parametrize(
+    ("loaded_days_before", "days_before", "overdue"),
+    [(90, 8, False), (90, 6, True), (1, 0.3, False), (1, 0.1, True), (-1, -1, True)],
+)
+def test_a_renewal_is_overdue_in_the_last_week_or_near_the_end_of_a_short_life(
+    pki, loaded_days_before, days_before, overdue
+):
+    first = pki.node().status()
+    expires_s = min(first.expires_s, first.authority_expires_s)
+    now_s = expires_s - loaded_days_before * DAY_S
+    tls = pki.node(now_s=lambda: now_s)
+    now_s = expires_s - days_before * DAY_S
+    assert tls.status().expires_soon is overdue

@@ -20,6 +20,10 @@ from .key_exchange import FALLBACK_CURVE, leads_to_a_curve
 from .layer import ClientLayer, TlsLayer
 
 RELOAD_S = 1.0
+OVERDUE_S, OVERDUE_SHARE = 7 * DAY_S, 0.2
+"""A renewal is overdue in the last week before the expiry. A short-lived certificate is always in its last week, so it
+must also be in this last share of the time that it had left when it was loaded.
+"""
 _LOG = get_logger("fencepost.transport")
 
 
@@ -59,7 +63,7 @@ class NodeTls:
         self.plain: set[TlsLayer] = set()
         """Connections that were accepted without TLS."""
         self._stamp = files.stamp()
-        self._loaded = self._load()
+        self._loaded, self._loaded_s = self._load(), now_s()
         self._reload_error = ""
         self._warned: dict[str, float] = {}
         """When each kind of warning was last logged."""
@@ -162,7 +166,7 @@ class NodeTls:
             self._reload_error = error.message
             return
         distrusted = set(self._loaded.server.get_ca_certs(True)) - set(loaded.server.get_ca_certs(True))
-        self._loaded, self._stamp, self._reload_error = loaded, stamp, ""
+        self._loaded, self._loaded_s, self._stamp, self._reload_error = loaded, self._now_s(), stamp, ""
         _LOG.info("certificates_reloaded", serial=loaded.certificate.serial, authorities=len(loaded.authorities))
         if distrusted:
             # Close all TLS connections, because before Python 3.13 ssl cannot say which CA verified a connection.
@@ -219,6 +223,8 @@ class NodeTls:
         warnings = self._expiry_warnings() + self._host_warnings()
         if self._reload_error:
             warnings.append(f"still uses its previous certificates: {self._reload_error}")
+        first_s = min(each.expires_s for each in (own, *authorities))
+        overdue_s = min(OVERDUE_S, OVERDUE_SHARE * max(first_s - self._loaded_s, 0))
         return Tls(
             mode="optional" if self.allow_plain else "required",
             serial=own.serial,
@@ -227,4 +233,5 @@ class NodeTls:
             authority_expires_s=min(each.expires_s for each in authorities or [own]),
             plain_connections=len(self.plain),
             warnings=warnings,
+            expires_soon=first_s - self._now_s() <= overdue_s,
         )

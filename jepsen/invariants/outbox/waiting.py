@@ -172,7 +172,7 @@ def _is_half_full(leader: SimNode, resource: ResourceSpec) -> bool:
             scheduled_lanes.add(command.lane)
         else:
             due += not command.lane or command.lane not in scheduled_lanes
-    return due >= limit // 2 or len(pending) >= LIMITS_IN_ALL * limit - limit // 2
+    return due >= limit // 2 or (due > 0 and len(pending) >= LIMITS_IN_ALL * limit - limit // 2)
 
 
 class HonestHealth(Property):

@@ -134,3 +134,12 @@ def test_a_silent_learner_is_only_a_notice_and_a_lag_must_last():
     assert [(each.cause, each.severity) for each in assess(facts)] == [("lagging", "notice"), ("silent", "notice")]
     facts.lasted_ns = {("n2", "lagging"): 600 * SECOND, ("n4", "silent"): 600 * SECOND}
     assert [(each.cause, each.severity) for each in assess(facts)] == [("lagging", "attention"), ("silent", "notice")]
+
+
+def test_an_error_that_names_a_file_in_another_encoding_is_reported_and_stops_no_node(world):
+    node = follower(world)
+    node.snapshots.error = "caf\udce9.py raised"
+    world.advance(2)
+    assert [each.message for each in world.leader().health.findings()] == [
+        r"its log is not compacted, because caf\udce9.py raised"
+    ]

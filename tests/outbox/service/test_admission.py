@@ -143,3 +143,9 @@ def test_a_resource_waits_for_a_person_while_it_refuses_commands(world):
     assert is_full()  # Under load, a resource at its limit has room for one more command most of the time.
     world.reply(world.leader(), "command.cancel", id="b")
     assert not is_full()
+
+
+def test_a_due_command_has_room_even_if_work_for_later_has_used_up_the_sum(world):
+    later = commands("stuv", lane="k", not_before_ns=NEXT_CENTURY_NS) + commands("abcd", lane="k")
+    assert codes(world, later) == [""] * 8
+    assert codes(world, commands("xy")) == ["", "BUSY"]

@@ -75,3 +75,17 @@ def test_earlier_levels_forget_it_as_their_releases_do(level):
     assert (follow_up.error, waiting(script.machine)) == ("too long", [])
     wait_a_day(script)
     assert follow_up.operation_id not in script.machine.commands
+
+
+def test_a_dismissal_does_not_hold_back_the_erasure_of_commands_that_have_finished_since_the_failure():
+    script, follow_up = failed()
+    script.write(Definitions(1, []))
+    script.dispatch((later := script.submit("later"), 1))
+    script.succeed(later, 1)
+    finished_index = script.index
+    script.time_ns += 30 * SECOND_NS
+    script.amend(Discard(follow_up.operation_id, ""))
+    script.time_ns += 40 * SECOND_NS
+    script.write(Tick())
+    assert list(script.machine.commands) == [follow_up.operation_id]
+    assert script.machine.purge.log_index >= finished_index

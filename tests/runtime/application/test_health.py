@@ -13,7 +13,7 @@ from functools import partial
 
 import pytest
 
-from fencepost import EffectContext, Ending, Node, Outbox, Permanent, Retry
+from fencepost import EffectContext, Ending, FencepostError, Node, Outbox, Permanent, Retry, SyncClient
 from fencepost.base.units import SECOND
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.health import findings
@@ -305,7 +305,32 @@ def test_rows_that_cannot_be_counted_fail_the_strict_check(shop, monkeypatch):
         eventually(lambda: shop.causes() == [])
 
 
-def test_due_rows_pass_the_lanes_that_wait_for_scheduled_ones_and_those_go_on_in_order(shop):
+def test_a_refused_reload_of_a_node_without_a_file_leaves_no_finding(shop):
+    with shop.single(), SyncClient([client_address(shop.address)]) as client:
+        with pytest.raises(FencepostError, match="cannot reload"):
+            client.call("node.reload", {})
+        assert shop.causes() == []
+
+
+def test_the_last_rows_of_a_backlog_that_just_fill_their_resource_raise_no_alarm(shop):
+    shop.outbox.handlers("mail", guarantee="keyed", rate="1/m", max_pending=2)
+
+    @shop.outbox.effect(resource="mail")
+    def send(context: EffectContext, order: int) -> None:
+        pass
+
+    with shop.single() as single:
+        for number in range(2):
+            shop.order(send, number)
+        eventually(lambda: single.node._started.server.sources.status()["app"].relayed == 2)
+        assert shop.causes() == []
+        assert shop.cli("submit", "mail", "send", "3", "--timeout", "300ms").exit_code
+        assert shop.causes() == ["full"]
+
+
+@pytest.mark.parametrize("few_lanes", [2000, 0], ids=["skipped by the database", "skipped by the relay"])
+def test_due_rows_pass_the_lanes_that_wait_for_scheduled_ones_and_those_go_on_in_order(shop, few_lanes, monkeypatch):
+    monkeypatch.setattr("fencepost.runtime.sources.relay.FEW_LANES", few_lanes)
     shop.outbox.handlers("mail", guarantee="keyed", max_pending=6)
     sent = []
 
@@ -320,7 +345,11 @@ def test_due_rows_pass_the_lanes_that_wait_for_scheduled_ones_and_those_go_on_in
                 send.enqueue(database, number, lane="course")
         shop.order(send, 100)
         eventually(lambda: sent == [100])
+        with database:
+            send.enqueue(database, 21, lane="course")
+            send.enqueue(database, 101)
+        eventually(lambda: sent == [100, 101])
         assert "degraded" not in shop.cli("status").stdout
         assert shop.cli("check", "health", "--strict").exit_code == 0
         assert shop.cli("command", "cancel", "first").exit_code == 0
-        eventually(lambda: sent == [100, *range(1, 21)])
+        eventually(lambda: sent == [100, 101, *range(1, 22)])

@@ -114,7 +114,9 @@ async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monke
     async def interrupted(self, batch, more):
         with monkeypatch.context() as patch:
             if len(outcomes) == 1 and busy:
-                patch.setattr(self._service.admission, "admit", lambda keys, *_: dict.fromkeys(range(len(keys)), ""))
+                patch.setattr(
+                    self._service.admission, "admit", lambda keys, *_, **__: dict.fromkeys(range(len(keys)), "")
+                )
             elif len(outcomes) == 1:
                 patch.setattr(self._service, "draining", True)
             outcomes.append(await submit(self, batch if outcomes else batch[:2], more))

@@ -110,8 +110,7 @@ def test_a_pass_takes_one_batch_of_scheduled_rows_and_the_next_pass_follows_at_o
 def test_rows_behind_scheduled_commands_keep_out_no_due_ones_and_wait_beyond_their_own_share(cluster):
     lanes = [f"stuck {number}" for number in range(251)]
     assert cluster.relay(lanes, not_before_ns=NEXT_WEEK) == 251
-    assert cluster.relay(lanes[:250] * 100) == 25_000
-    assert cluster.relay(lanes[-1:]) == 0
+    assert cluster.relay(lanes[:250] * 100 + lanes[-1:]) == 25_000
     assert cluster.relay(["working"] * 2000) == 2000
     assert (cluster.window.paused, cluster.window.skipped) == ({}, Skipped(["cards\nstuck 250"], []))
     assert not cluster.resume()
@@ -125,3 +124,14 @@ def test_a_lane_behind_a_scheduled_row_of_the_same_batch_has_the_limit_of_a_lane
     assert cluster.window.excess(rows, NOW) == 0
     assert sum(cluster.window.admits(each, batch, NOW, more=False) for each in rows) == 2001
     assert (cluster.window.paused, list(cluster.window.waiting)) == ({}, ["cards\nk"])
+
+
+def test_a_lane_ends_its_wait_although_others_keep_scheduling_commands_in_it(cluster):
+    lanes = [f"stuck {number}" for number in range(26)]
+    cluster.relay(lanes, not_before_ns=NEXT_WEEK)
+    assert cluster.relay(lanes[:25] * 1000 + lanes[-1:]) == 25_000
+    cluster.commit(Command("", "cards", "charge", lanes[-1], b"{}", NEXT_WEEK))
+    assert not cluster.resume()
+    cluster.state.backlogs["cards"].count(cluster.state.by_index[26], -1)
+    assert cluster.resume()
+    assert cluster.relay(lanes[-1:] * 3) == 3
