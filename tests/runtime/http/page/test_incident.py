@@ -159,6 +159,19 @@ async def test_a_failed_command_can_be_sent_again_from_the_page(page, site):
     await site.reaches("lost-route", "succeeded")
 
 
+async def test_a_failed_follow_up_is_a_finding_until_it_is_dismissed_on_the_page(page, site):
+    await site.charge("unrecorded", payload=b'{"order": "unrecorded"}')
+    await visit(page, site, "cluster")
+    finding = page.locator(".verdict li", has_text="the follow-up of 'unrecorded' has failed")
+    await finding.get_by_role("link", name="Show the command").click()
+    await confirm(page, "Dismiss command")
+    await shows(page, "dismissed by an operator")
+    await expect(page.get_by_role("button", name="Dismiss command")).to_have_count(0)
+    await visit(page, site, "cluster")
+    await shows(page, "voters reachable")
+    await expect(finding).to_have_count(0)
+
+
 async def test_follower_page_explains_why_a_command_waits_and_can_retry_it(page, site):
     site.provider.statuses["unlucky"] = 503
     await site.charge("unlucky")
