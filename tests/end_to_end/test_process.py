@@ -124,6 +124,7 @@ async def test_wildcard_addresses_are_never_advertised(make_cluster, request):
     cluster.start()
     status = await cluster.ready()
     assert "0.0.0.0" in status["tls"].pop("warnings")[0]
+    status["findings"] = [each for each in status["findings"] if each["cause"] != "tls"]  # It repeats the warning.
     assert "0.0.0.0" not in str(status)
     address, file = cluster.prepare("n2"), cluster.folder / "n2.toml"
     file.unlink()

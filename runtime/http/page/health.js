@@ -29,7 +29,7 @@ export function assess(body) {
   const leader = up.find((node) => node.confirmed && !up.some((other) => supersedes(other, node)));
   const best = leader ?? up[0];
   const [resources, sources] = [best.resources, best.sources ?? {}]
-    .map((each) => withHealth(each, leader, best.findings.filter(isHalt)));
+    .map((each) => withHealth(each, leader, body.findings.filter(isHalt)));
   const cluster = { ...body, nodes, up, leader, best, resources, sources };
   const findings = [...healthFindings(cluster), ...backlogFindings(cluster), ...answers(cluster)]
     // Copies, because findings share elements and an element has one parent.

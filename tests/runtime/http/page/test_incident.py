@@ -160,7 +160,7 @@ async def test_a_failed_command_can_be_sent_again_from_the_page(page, site):
 
 
 async def test_a_failed_follow_up_is_a_finding_until_it_is_dismissed_on_the_page(page, site):
-    await site.charge("unrecorded", payload=b'{"order": "unrecorded"}')
+    await site.charge("unrecorded", payload=b'{"cents": %d}' % 2**70)  # SQLite cannot store that.
     await visit(page, site, "cluster")
     finding = page.locator(".verdict li", has_text="the follow-up of 'unrecorded' has failed")
     await finding.get_by_role("link", name="Show the command").click()

@@ -252,9 +252,9 @@ async def test_a_halt_is_explained_once(page, site):
     async def halted(route):
         body = await (await route.fetch()).json()
         halt = {"subject": "source", "name": "shop", "severity": "failing", "cause": "disagreement"}
+        body["findings"] = [halt | {"message": "an older copy", "remedy": "put it back"}]
+        body["findings"].append(halt | {"cause": "errors", "message": HALTED})
         for node in body["nodes"]:
-            node["findings"] = [halt | {"message": "an older copy", "remedy": "put it back"}]
-            node["findings"].append(halt | {"cause": "errors", "message": HALTED})
             for each in (*node["resources"].values(), *node["sources"].values()):
                 each["health"] = {"state": "failing", "last_error": "an older copy", "remedy": "put it back"}
         await route.fulfill(json=body)
