@@ -18,7 +18,7 @@ class Log:
     """Plays the submitter and its window. Commits every valid row, and does not recognise a repeat."""
 
     def __init__(self):
-        self.window, self.skipped, self.ids = self, Skipped(), []
+        self.window, self.skipped, self.waiting, self.ids = self, Skipped(), {}, []
 
     def now_ns(self):
         return 0
