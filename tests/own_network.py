@@ -34,5 +34,5 @@ def in_own_network(request):
     )
     assert ran.returncode == 0, ran.stdout + ran.stderr
     if skipped := re.search(r"^SKIPPED .*", ran.stdout, re.MULTILINE):
-        pytest.skip(skipped[0])
+        pytest.skip(skipped[0])  # A skip also exits with 0, and must not count as a pass.
     return False

@@ -35,7 +35,7 @@ if __name__ == "__main__":
     from fencepost.runtime.application.single import POLL_S
 
     def report(*_):
-        time.sleep(5 * POLL_S)
+        time.sleep(5 * POLL_S)  # A parent that wrongly gives up the node does so at its next poll.
         logging.info("the parent has the node: %s", single.node is not None)
 
     single.start()
@@ -70,7 +70,7 @@ import gevent.monkey, signal, time
 gevent.monkey.patch_all()
 single.start()
 gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGTERM)
-time.sleep(600)
+time.sleep(600)  # This lets gevent run the callback, whose signal ends the process.
 """
 GUNICORN = "-m", "gunicorn", "--preload", "--bind", "unix:app.sock", "app:app"
 

@@ -102,6 +102,6 @@ def spare_child() -> None:
             with suppress(OSError, KeyboardInterrupt, SystemExit):
                 os.kill(arguments[0], signal.SIGTERM)
                 while time.monotonic() < deadline and not os.waitpid(arguments[0], os.WNOHANG)[0]:
-                    time.sleep(0.05)
+                    time.sleep(0.05)  # waitpid has no timeout, so the wait has to poll.
 
     sys.addaudithook(before)

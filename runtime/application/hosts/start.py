@@ -56,6 +56,7 @@ def leave_to_children(data_dir: Path, server: str) -> None:
     log.info("node_start_deferred")
 
     def watch() -> None:
+        # Nothing tells a parent that its child has started the node, so this thread polls the directory's lock.
         for _ in range(_CHECKS):
             time.sleep(CHILD_START_S / _CHECKS)
             halt_outside(pid)
