@@ -1,17 +1,13 @@
 """fencepost: a Raft log that carries a replicated outbox, fenced at the resource.
 
-The names in ``_names.py`` are the public ones; everything else may change. They are loaded when first used, so
-that ``import fencepost`` costs nothing and brings in nothing.
+The names listed here are the public ones; everything else may change. They are loaded when first used, so that
+``import fencepost`` costs nothing and brings in nothing. Type checkers and editors find them in ``__init__.pyi``.
 """
 
 from __future__ import annotations
 
-import builtins
 import os.path
 from importlib import import_module
-from importlib.util import find_spec, module_from_spec
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
 
 # One stat. Without it the first import from a link that git could not make ends in "No module
 # named 'fencepost.raft'", which says nothing about the cause.
@@ -23,38 +19,114 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 
 __version__ = "0.5.0"
 
-if TYPE_CHECKING:
-    from ._names import *  # noqa: F403 - that file is the list
+_NAMES_BY_MODULE = {
+    ".api.commands": ["CommandDecision", "CommandDetail", "CommandSummary", "FollowUpLink", "Transition"],
+    ".api.members": ["Member", "Membership"],
+    ".api.status": ["Status"],
+    ".base.errors": [
+        "Busy",
+        "ChangeRefused",
+        "ClientError",
+        "ClusterMismatch",
+        "CommandFailed",
+        "CommandInvalid",
+        "ConfigurationError",
+        "DuplicateGeneration",
+        "FenceError",
+        "FencepostError",
+        "FieldUnknown",
+        "HandshakeRefused",
+        "LeadershipLost",
+        "LeaseLost",
+        "MachineTooOld",
+        "ModeRefused",
+        "ModeUnsupported",
+        "NoEndpoint",
+        "NoLeader",
+        "NotCaughtUp",
+        "NotFound",
+        "NotLeader",
+        "OperationIdExpired",
+        "OperationIdReused",
+        "Outcome",
+        "OutcomeUnknown",
+        "ProposalRejected",
+        "ResourceUnavailable",
+        "ResultLost",
+        "ScopeHeld",
+        "SnapshotFailed",
+        "StaleLeader",
+        "StateMismatch",
+        "StorageError",
+        "TlsFailed",
+        "TokenMissing",
+        "TooLarge",
+        "TransferRefused",
+        "TransportError",
+        "WrongCluster",
+        "WrongState",
+    ],
+    ".base.principal": ["PermissionDenied", "Unauthenticated"],
+    ".base.token": ["FencingToken"],
+    ".base.values": ["ExactNumber"],
+    ".leases.state.token": ["ScopeToken"],
+    ".outbox.handlers": ["ClaimContext", "EffectContext", "Permanent", "Retryable"],
+    ".outbox.requests": ["Answer", "AnswerStatus", "Wait"],
+    ".outbox.resource": [
+        "Answered",
+        "Attempt",
+        "AttemptOutcome",
+        "AttemptStatus",
+        "Fence",
+        "Found",
+        "Guarantee",
+        "QueryResult",
+        "QueryStatus",
+        "Resource",
+    ],
+    ".outbox.state.command_state": ["CommandState"],
+    ".outbox.state.on_end": ["OnEnd"],
+    ".outbox.status": ["Finding", "Health", "HealthState", "Paused", "Severity"],
+    ".raft.core.level": ["LevelTooLow", "UpgradeRefused"],
+    ".resources.python.adapter": ["PythonEffect", "PythonResource"],
+    ".runtime.application.definitions": ["Retry"],
+    ".runtime.application.effects": ["Effect"],
+    ".runtime.application.ending": ["Ending"],
+    ".runtime.application.handle": ["Handle"],
+    ".runtime.application.migrations": ["add_tables"],
+    ".runtime.application.outbox": ["Outbox"],
+    ".runtime.application.single": ["SingleNode"],
+    ".runtime.application.worker.app": ["Worker"],
+    ".runtime.config.settings": ["TlsSettings"],
+    ".runtime.embedding.awaiting": ["EnqueuedCommand"],
+    ".runtime.embedding.codec": ["Codec"],
+    ".runtime.embedding.envelope": ["ProposalRetention", "Retention"],
+    ".runtime.embedding.node": ["Node"],
+    ".runtime.embedding.protocols": ["ApplyContext", "DiskStateMachine", "StateMachine"],
+    ".runtime.embedding.settings": ["NodeSettings"],
+    ".runtime.embedding.sqlite.machine": ["SqliteMachine"],
+    ".runtime.embedding.values": ["Applied", "Committed", "Leadership", "LogEntry", "NodeStatus"],
+    ".runtime.sources.enqueue": ["enqueue", "enqueue_async", "enqueue_cancel", "enqueue_cancel_async"],
+    ".transport.client.api": ["Client"],
+    ".transport.client.backup": ["Backup"],
+    ".transport.client.command": ["Command"],
+    ".transport.client.holder": ["Leader"],
+    ".transport.client.lease": ["LeaseState"],
+    ".transport.client.sync": ["SyncClient"],
+    ".transport.client.sync_holder": ["SyncLeader"],
+    ".transport.tls.credentials": ["Credentials"],
+}
+_MODULE_OF = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
+
+__all__ = sorted([*_MODULE_OF, "__version__"])
 
 
-def _find_homes() -> dict[str, str]:
-    """The module of each public name, found by running ``_names.py`` with an import function that only takes notes."""
-    homes: dict[str, str] = {}
-
-    def note(module: str, scope: Any = None, _: Any = None, names: Any = (), level: int = 0) -> object:
-        if not level:  # An import hook, such as pytest's, may add imports of its own to the file.
-            return builtins.__import__(module, scope, None, names)
-        homes.update(dict.fromkeys(names, f".{module}"))
-        return SimpleNamespace(**dict.fromkeys(names))
-
-    spec: Any = find_spec("._names", __name__)
-    listing = module_from_spec(spec)
-    vars(listing)["__builtins__"] = {**vars(builtins), "__import__": note}
-    spec.loader.exec_module(listing)
-    return homes
-
-
-_HOMES = _find_homes()
-if not TYPE_CHECKING:  # A type checker understands only a literal list.
-    __all__ = sorted([*_HOMES, "__version__"])
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+def __getattr__(name: str) -> object:
+    if name not in _MODULE_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(_HOMES[name], __name__), name)
+    value = globals()[name] = getattr(import_module(_MODULE_OF[name], __name__), name)
     return value
 
 
 def __dir__() -> list[str]:
-    return sorted([*_HOMES, "__version__"])
+    return list(__all__)

@@ -7,6 +7,7 @@ import inspect
 import re
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -25,9 +26,14 @@ def test_every_public_name_is_there_and_documented(name: str) -> None:
 
 
 def test_type_checkers_see_the_same_names_as_are_exported() -> None:
-    source = Path(fencepost.__file__).with_name("_names.py").read_text(encoding="utf-8")
-    imports = ast.parse(source).body[1:]
-    assert set(fencepost.__all__) - {"__version__"} == {alias.asname for node in imports for alias in node.names}
+    stub = ast.parse(Path(fencepost.__file__).with_suffix(".pyi").read_text(encoding="utf-8"))
+    imports = [node for node in stub.body if isinstance(node, ast.ImportFrom)]
+    typed = {
+        alias.asname: getattr(import_module(f"fencepost.{node.module}"), alias.name)
+        for node in imports
+        for alias in node.names
+    }
+    assert typed == {name: getattr(fencepost, name) for name in fencepost.__all__ if name != "__version__"}
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:

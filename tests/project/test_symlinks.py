@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from .image_context import IGNORE_FILE, ignore_list
-from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, copy_sources
+from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, TYPING_FILES, copy_sources
 
 
 def test_package_holds_only_public_modules_and_relative_links() -> None:
@@ -20,7 +20,7 @@ def test_package_holds_only_public_modules_and_relative_links() -> None:
     assert links == {name: f"../../{name}" for name in FOLDERS}
     assert set(FOLDERS) == {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "benchmarks"}
     files = {path.name for path in PACKAGE.iterdir() if not path.is_symlink()} - {"__pycache__"}
-    assert files == {*PUBLIC_MODULES, "py.typed", "django"}
+    assert files == {*PUBLIC_MODULES, *TYPING_FILES, "django"}
 
 
 @pytest.mark.parametrize("folder", FOLDERS)

@@ -11,7 +11,8 @@ PACKAGE = ROOT / "src" / "fencepost"
 FOLDERS = tuple(sorted(path.name for path in PACKAGE.iterdir() if path.is_symlink()))
 """The real folders behind the links in src/fencepost."""
 
-PUBLIC_MODULES = ("__init__.py", "_names.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
+PUBLIC_MODULES = ("__init__.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
+TYPING_FILES = ("py.typed", "__init__.pyi")
 """The public modules, which are real files in src/fencepost."""
 
 DJANGO_APPLICATION = PACKAGE / "django"
@@ -38,7 +39,7 @@ def package_files() -> set[str]:
     found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files() if RIGS not in path.parents}
     found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "runtime/http/page").glob("*.*")}
     found |= {f"fencepost/{path.relative_to(PACKAGE)}" for path in DJANGO_APPLICATION.rglob("*.py")}
-    return found | {f"fencepost/{name}" for name in (*PUBLIC_MODULES, "py.typed", "cli/explanations.toml")}
+    return found | {f"fencepost/{name}" for name in (*PUBLIC_MODULES, *TYPING_FILES, "cli/explanations.toml")}
 
 
 def copy_sources(target: Path) -> Path:
