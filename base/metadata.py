@@ -10,8 +10,6 @@ from typing import Any, Self
 from .errors import CommandInvalid
 from .values import UNPRINTABLE
 
-METADATA_LEVEL = 3
-"""The feature level from which the log may hold metadata."""
 ENTRIES_MAX = 32
 KEY_BYTES_MAX = 64
 BYTES_MAX = 4096

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from ..base.levels import SCOPES_LEVEL, UNCERTAIN_LEVEL
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE
@@ -44,7 +45,7 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
             )
     if unplaced := sum(count for count, _ in machine.unplaced.commands.values()):
         lines.append(f"further commands of the state machine that may have been executed since: {unplaced:,}")
-    if expired and machine.level < 3:
+    if expired and machine.level < UNCERTAIN_LEVEL:
         lines.append(f"commands past their deadline: {expired:,}; they wait until you run  fencepost cluster upgrade")
     if dead := sum(map(len, machine.dead.values())):
         lines.append(f"dead letters that may have been redriven since: {dead:,}; check them before you redrive")
@@ -56,7 +57,7 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):
         lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
-    if machine.level >= 2:
+    if machine.level >= SCOPES_LEVEL:
         lines.append(
             "leases granted since are unknown: a holder stops once it reaches the new cluster; "
             "stop the holders that cannot, or wait for their TTL, before you start the nodes"

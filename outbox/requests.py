@@ -25,8 +25,6 @@ DONE_WITH_NOTICE = 3
 """A ``wait`` like :attr:`Wait.DONE`. If the answer is not due at the commit, the node then sends a notice first."""
 COMMIT_NOTICE = 4
 """The ``status`` of that notice. It says that the command is committed, and that the answer is still to come."""
-NOTICE_LEVEL = 4
-"""Nodes that support this feature level send such notices."""
 
 
 class SubmitRequest(NamedTuple):

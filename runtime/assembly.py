@@ -26,6 +26,7 @@ from ..api.handlers.transfer import TransferCalls
 from ..api.router import CallRouter
 from ..api.status import Check, Disk, Peer, RetentionWanted, Timing
 from ..base.errors import NotLeader
+from ..base.levels import MACHINES_LEVEL, SCOPES_LEVEL
 from ..base.logs import get_logger
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
@@ -57,7 +58,6 @@ from ..transport.wire.history import founder_name
 from .embedding.applying import ProposalApplier
 from .embedding.disk.driver import DiskDriver
 from .embedding.endings import Deliveries, MachineResource
-from .embedding.envelope import MACHINES_LEVEL
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
@@ -326,7 +326,7 @@ class WiredNode:
         )
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
         self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
-        quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
+        quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope", SCOPES_LEVEL))
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),
             *(queries, self.levels, self.handover, self.export, ports.machine),

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import astuple
 
 from ..api.status import HistoryStatus
+from ..base.levels import ENQUEUED_LEVEL
 from ..base.logs import get_logger
 from ..base.units import SECOND
 from ..outbox.dispatch.coordinator import EffectsCoordinator
@@ -18,7 +19,6 @@ from ..outbox.health.findings import assess, without_echoes
 from ..outbox.service.admission import Admission
 from ..outbox.state.backlog import Unplaced
 from ..outbox.state.command_state import CommandState
-from ..outbox.state.enqueued import ENQUEUED_LEVEL
 from ..outbox.state.follow_ups import overtaken_by
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.revival import may_be_revived

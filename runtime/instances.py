@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
+from ..base.levels import INSTANCES_LEVEL
 from ..raft.core.entry import Entry, EntryKind
-from ..raft.node.apply.cluster import INSTANCES_LEVEL, Instances, encode_change
+from ..raft.node.apply.cluster import Instances, encode_change
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
 from ..raft.node.waiters.proposals import ProposalSink

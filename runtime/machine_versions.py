@@ -14,6 +14,7 @@ from typing import Any, Protocol, runtime_checkable
 from ..api.handlers.levels import FeatureLevels
 from ..api.status import MachineVersion
 from ..base.errors import CommandInvalid, NotLeader
+from ..base.levels import MACHINES_LEVEL
 from ..base.logs import get_logger
 from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.core.events import Role
@@ -21,7 +22,7 @@ from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
 from ..raft.node.waiters.proposals import ProposalSink
 from ..storage.directory.identity import DataDirectory
-from .embedding.envelope import MACHINES_LEVEL, encode_version
+from .embedding.envelope import encode_version
 from .embedding.program import Program
 from .ports import PeerNetwork
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
+from ...base.levels import AMENDMENT_LEVEL, RETRY_NOW_LEVEL, REVIVAL_LEVEL
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
@@ -37,7 +38,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.operator_requests import may_be_discarded, would_keep_cancel
 from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
-from ...outbox.state.revival import AMENDMENT_LEVEL, DISMISSED, REVIVAL_LEVEL, may_be_revived, why_final
+from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...raft.core.entry import Entry, EntryKind
@@ -165,7 +166,7 @@ class CommandCalls:
     @serves(RetryCommand)
     def retry(self, request: RetryCommand, reply: Reply[Decision]) -> None:
         tenure, command, note = self._find(request)
-        self.require_level("retrying a command", 3)
+        self.require_level("retrying a command", RETRY_NOW_LEVEL)
         state = command.state
         if state is CommandState.RETRY_WAIT and command.next_try_ns > self.loop.cluster_time_ns():
             call = self._call(request, reply, command, "retried")

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from ...base.errors import LeadershipLost, NotLeader, OutcomeUnknown
+from ...base.levels import FIRST_LEVEL
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...raft.core.entry import Entry, EntryKind, Snapshot
@@ -94,7 +95,7 @@ class FeatureLevels(LoopObserver):
         """Whether this is a new cluster whose level :meth:`require` can still raise."""
         return bool(self._absent)
 
-    def require(self, feature: str, level: int = 2) -> None:
+    def require(self, feature: str, level: int) -> None:
         """Raises LevelTooLow if the cluster is below ``level``, or NotLeader if this node cannot tell."""
         if self.level >= level:
             return
@@ -179,10 +180,12 @@ class FeatureLevels(LoopObserver):
 
     def _first_entry_data(self) -> bytes:
         level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
-        if level > 1 and not self._initial_level and (absent := self._unmet()):
-            return encode_change(_FirstEntry(1, FIRST_VERSIONS[1], absent=absent, founder=self._founder()))
+        if level > FIRST_LEVEL and not self._initial_level and (absent := self._unmet()):
+            return encode_change(
+                _FirstEntry(FIRST_LEVEL, FIRST_VERSIONS[FIRST_LEVEL], absent=absent, founder=self._founder())
+            )
         first = _FirstEntry(level, FIRST_VERSIONS[level], self._instances(), founder=self._founder())
-        return encode_change(first) if level > 1 else b""
+        return encode_change(first) if level > FIRST_LEVEL else b""
 
     def _follow(self) -> None:
         if self.level > self.known.level:

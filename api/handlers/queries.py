@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from ...base.errors import NotFound, NotLeader
+from ...base.levels import DOUBT_LEVEL
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
@@ -312,7 +313,7 @@ class NodeQueries:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.incarnation, term, self.loop.cluster_time_ns())
         doubt = may_have_been_applied(self.machine, command, term, start)
-        if self.machine.level < 4 and doubt is Doubt.EARLIER_LEADER and not command.attempt:
+        if self.machine.level < DOUBT_LEVEL and doubt is Doubt.EARLIER_LEADER and not command.attempt:
             # Earlier releases show a command with an unknown effect as never started, and their clusters keep that.
             return not self.lacks_effect(command)
         return bool(doubt)

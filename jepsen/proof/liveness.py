@@ -10,13 +10,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from ...base.levels import STAMPS_LEVEL
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.dispatch.policy import OnDead
 from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.loss_table import Lost
 from ...outbox.state.record import TERMINAL
-from ...raft.node.apply.counterparts import STAMPS_LEVEL
 from ..invariants.outbox.losses import missing_effects
 from ..sim.users.clients import Client
 from ..sim.users.decisions import Decisions

@@ -10,9 +10,9 @@ from random import Random
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from ...base.levels import STAMPS_LEVEL
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.node.apply.counterparts import STAMPS_LEVEL
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ...base.levels import SCOPES_LEVEL
 from ...raft.core.entry import Entry
 from .codec import Change, Checkpoint, Expire, Grant, Resign, Revoke, decode
 from .state import Lease, State
@@ -26,7 +27,7 @@ class CoordinationMachine:
     None.
     """
 
-    since_level = 2
+    since_level = SCOPES_LEVEL
 
     def __init__(self) -> None:
         self.state = State()

@@ -23,13 +23,13 @@ from operator import attrgetter
 from typing import Any
 
 from ...base.errors import FenceError, ResourceUnavailable, StaleLeader
+from ...base.levels import ENQUEUED_LEVEL
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
 from ..capabilities import Capabilities, capabilities
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
-from ..state.enqueued import ENQUEUED_LEVEL
 from ..state.record import TERMINAL, CommandRecord
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import Doubt, may_have_been_applied, predates_guarantee

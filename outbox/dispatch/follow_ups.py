@@ -9,11 +9,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ...base.errors import FencepostError
+from ...base.levels import ENQUEUED_LEVEL, FOLLOW_UPS_LEVEL, IN_LANE_LEVEL, LINKED_FOLLOW_UPS_LEVEL
 from ...base.token import FencingToken
 from ..state.codec import Cancel, Definitions, Enqueue, Enqueued, OutboxEntry, Place
-from ..state.enqueued import ENQUEUED_LEVEL
 from ..state.follow_ups import enqueue_entry
-from ..state.on_end import IN_LANE_LEVEL, OnEnd, OnEndByEffect, OnEndInLane, rows_of
+from ..state.on_end import OnEnd, OnEndByEffect, OnEndInLane, rows_of
 from ..state.record import CommandRecord
 from ..state.state import FollowUp
 from .context import EffectsContext
@@ -63,13 +63,15 @@ class FollowUps:
         machine, wanted = self._context.machine, self._context.on_end
         self.blocked = {}
         for (resource, _), on_end in wanted.items():
-            setting, level = ("on_end_in_lane", IN_LANE_LEVEL) if isinstance(on_end, OnEndInLane) else ("on_end", 3)
+            setting, level = (
+                ("on_end_in_lane", IN_LANE_LEVEL) if isinstance(on_end, OnEndInLane) else ("on_end", FOLLOW_UPS_LEVEL)
+            )
             if machine.level < level:
                 self.blocked[resource] = f"has an effect with {setting}, which needs feature level {level}"
                 # If the cluster is new and has not chosen its feature level yet, this call makes it raise the level.
                 with suppress(FencepostError):
                     self._context.require_level(setting, level)
-        if self.blocked and machine.level < 3:
+        if self.blocked and machine.level < FOLLOW_UPS_LEVEL:
             self._not_recorded()
             return
         current = machine.on_end if self._recorded is None else self._recorded
@@ -101,7 +103,7 @@ class FollowUps:
         size, previous = 0, machine.placed
         for each in machine.follow_ups.values():
             if isinstance(each, FollowUp):
-                entries.append(enqueue_entry(each) if machine.level >= 4 else Enqueue())
+                entries.append(enqueue_entry(each) if machine.level >= LINKED_FOLLOW_UPS_LEVEL else Enqueue())
                 size += len(each.request) + len(each.result)
             elif machine.level < ENQUEUED_LEVEL:
                 with suppress(FencepostError):  # Health reports it, unless this makes a new cluster raise its level.

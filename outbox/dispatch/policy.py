@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from ...base.backoff import backoff
+from ...base.levels import REJECTION_LEVEL
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.ports import Randomness
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
@@ -171,7 +172,7 @@ def judge(
         verdict = AttemptVerdict.NO_RESPONSE if no_response else AttemptVerdict.NOT_ATTEMPTED
     elif status == AttemptStatus.FAILED:
         verdict = AttemptVerdict.IN_DOUBT if doubtful else AttemptVerdict.FAILED
-        if (replayed or outcome.final) and level >= 4:
+        if (replayed or outcome.final) and level >= REJECTION_LEVEL:
             verdict = AttemptVerdict.REJECTED
         error += STORED_ANSWER if replayed else ""
     elif status == AttemptStatus.DOUBT:

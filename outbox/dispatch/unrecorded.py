@@ -18,6 +18,7 @@ from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
 
+from ...base.levels import UNCERTAIN_LEVEL
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...raft.core.level import LevelTooLow
@@ -143,7 +144,7 @@ class UnrecordedAttempts:
         return 0 < command.deadline_ns <= start_ns or any(0 < each < age_ns for each in horizons)
 
     def pump(self) -> None:
-        if self._held and self._context.machine.level >= 3:
+        if self._held and self._context.machine.level >= UNCERTAIN_LEVEL:
             held, self._held = self._held, {}
             for resource in dict.fromkeys(each.resource for each in held.values()):
                 self._mark(
@@ -159,7 +160,7 @@ class UnrecordedAttempts:
         machine, token = self._context.machine, self._token
         if self._start.may_be_read_back(machine, command):
             self.mark_late([command])
-        if machine.level >= 3:
+        if machine.level >= UNCERTAIN_LEVEL:
             return
         if self._start.inherited(command) and command.deadline_ns:
             raise LevelTooLow(
@@ -187,7 +188,7 @@ class UnrecordedAttempts:
         # command at a naked resource.
         guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
         in_doubt |= guarantee == Guarantee.NAKED
-        if self._context.machine.level >= 3:
+        if self._context.machine.level >= UNCERTAIN_LEVEL:
             return [Uncertain(name, token, [each.index for each in commands], in_doubt)]
         verdict = AttemptVerdict.IN_DOUBT if in_doubt else AttemptVerdict.NO_RESPONSE
         attempts = [DispatchRow(each.index, each.attempt + 1) for each in commands]

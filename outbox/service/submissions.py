@@ -13,7 +13,8 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from ...base.errors import CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
-from ...base.metadata import METADATA_LEVEL, without_trace
+from ...base.levels import METADATA_LEVEL
+from ...base.metadata import without_trace
 from ...raft.core.entry import EntryKind
 from ...raft.core.events import Role
 from ...raft.core.level import LevelTooLow

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TypeVar
 
+from ...base.levels import FAILED_FOLLOW_UPS_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry
 from .command_state import CommandState
@@ -20,8 +21,6 @@ HISTORY_ROWS_MAX = 128
 
 FENCED = "fenced"
 """The value of ``Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
-
-FAILED_FOLLOW_UPS_LEVEL = 6
 
 _DEAD, _FAILED = CommandState.DEAD, CommandState.FAILED
 _R = TypeVar("_R", ActivationRecord, ElectionRecord)

@@ -6,12 +6,13 @@ is no new ending. The follow-up gets a new payload and keeps its id and its plac
 
 from __future__ import annotations
 
+from ...base.levels import AMENDMENT_LEVEL
 from ...raft.core.entry import Entry
 from .codec import Resolve, digest_fields
 from .command_state import CommandState
 from .follow_ups import follow_ups_of, payload_for
 from .record import TERMINAL, CommandRecord
-from .revival import AMENDMENT_LEVEL, amend, may_be_revived
+from .revival import amend, may_be_revived
 from .state import OutboxState
 from .uncertainty import may_have_been_applied
 

@@ -6,6 +6,7 @@ Older leaders executed it once more. The dispatcher now puts it in doubt instead
 
 from __future__ import annotations
 
+from ...base.levels import FENCED_TERMS_LEVEL
 from ...raft.core.entry import Entry
 from .bookkeeping import FENCED
 from .codec import Cancel
@@ -22,7 +23,7 @@ def is_fenced(state: OutboxState, command: CommandRecord) -> bool:
 
 def was_fenced(state: OutboxState, command: CommandRecord) -> bool:
     """Below feature level 3 only the most recent activations are consulted, so the result can wrongly be False."""
-    if state.level >= 3:
+    if state.level >= FENCED_TERMS_LEVEL:
         return state.fenced_terms.get(command.resource, 0) >= command.term
     made = (record.activation for record in state.activations)
     return any(each.resource == command.resource and each.guarantee == FENCED for each in made)

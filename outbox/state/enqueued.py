@@ -23,9 +23,6 @@ from .retention import is_expired
 from .state import OutboxState
 from .state_digest import follow_up_hash, sum_of
 
-ENQUEUED_LEVEL = 6
-"""The feature level that ``Place`` entries need. Below it, what a machine enqueues stays in the queue."""
-
 
 def default_id(index: int, time_ns: int, number: int) -> str:
     """The id of an entry's command that was given none. Indexes repeat after a restore, but not with the same time."""

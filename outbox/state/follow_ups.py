@@ -17,6 +17,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
+from ...base.levels import IN_LANE_LEVEL, LINKED_FOLLOW_UPS_LEVEL, OMITTED_REQUEST_LEVEL, OMITTED_RESULT_LEVEL
 from ...base.values import InvalidValue, parse
 from ...raft.core.entry import Entry
 from .bookkeeping import HISTORY_ROWS_MAX, drop_loss, put_loss
@@ -25,7 +26,7 @@ from .command_state import CommandState
 from .enqueued import record_of
 from .lifecycle import SubmitResult
 from .loss_table import LossStatus, Lost
-from .on_end import FOLLOW_UP_PREFIX, IN_LANE_LEVEL, OnEndInLane, by_effect, is_follow_up_id
+from .on_end import FOLLOW_UP_PREFIX, OnEndInLane, by_effect, is_follow_up_id
 from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
@@ -58,7 +59,7 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         if state.losses.by_number and _ends_unreported(state, command):
             continue
         resumed = command.state in _WAITING and command.rows[-2].state in AT_REST
-        if resumed and state.level >= 4 and (previous := _previous_follow_up(state, command)):
+        if resumed and state.level >= LINKED_FOLLOW_UPS_LEVEL and (previous := _previous_follow_up(state, command)):
             # The command runs again, and its attempts may push the ending out of its history.
             state.newer_endings[_RESUMED + command.operation_id] = previous
         on_end = state.on_end.get((command.resource, command.effect))
@@ -68,7 +69,11 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
             # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.
             continue
         follow_up_id, lane = _id_of(state, command, command.rows[-1]), _lane_of(command)
-        previous = _link_to_earlier_ending(state, command, follow_up_id) if lane and state.level >= 4 else ""
+        previous = (
+            _link_to_earlier_ending(state, command, follow_up_id)
+            if lane and state.level >= LINKED_FOLLOW_UPS_LEVEL
+            else ""
+        )
         if previous and state.level >= IN_LANE_LEVEL:
             # The endings of one command must stay in order, even if ``on_end_in_lane`` has changed between them.
             earlier_lane = (state.follow_ups.get(previous) or state.commands[previous]).lane
@@ -302,9 +307,9 @@ def _payload_of(follow_up: FollowUp, enqueue: Enqueue, level: int) -> bytes:
     request = _embedded(follow_up.request, is_json=enqueue.request_is_json)
     result = _embedded(follow_up.result, is_json=enqueue.result_is_json)
     for omitted in ((), ("request",), ("result",), ("request", "result")):
-        if follow_up.result == OMITTED_RESULT and level >= 5 and "result" not in omitted:
+        if follow_up.result == OMITTED_RESULT and level >= OMITTED_RESULT_LEVEL and "result" not in omitted:
             continue
-        if follow_up.request == OMITTED_RESULT and level >= 6 and "request" not in omitted:
+        if follow_up.request == OMITTED_RESULT and level >= OMITTED_REQUEST_LEVEL and "request" not in omitted:
             continue
         fields = {
             "command_id": follow_up.command_id,

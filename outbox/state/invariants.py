@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sized
 from itertools import pairwise
 from typing import TypeVar
 
+from ...base.levels import FOLLOW_UPS_LEVEL
 from .backlog import Backlog, Unplaced
 from .codec import Enqueued
 from .command_state import CommandState
@@ -54,7 +55,7 @@ def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iter
     """Check that the lookup tables match the commands. Loading a snapshot rebuilds the tables from the commands."""
     in_order = list(state.by_id.values())
     enqueued = [each for each in state.follow_ups.values() if isinstance(each, Enqueued)]
-    if state.level < 3 and (state.on_end or len(state.follow_ups) > len(enqueued)):
+    if state.level < FOLLOW_UPS_LEVEL and (state.on_end or len(state.follow_ups) > len(enqueued)):
         yield "follow-ups below feature level 3"
     unplaced = Unplaced()
     for waiting in enqueued:

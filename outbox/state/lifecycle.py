@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from msgspec import DecodeError
 
+from ...base.levels import DOUBT_LEVEL, FENCED_TERMS_LEVEL
 from ...base.token import FencingToken
 from ...raft.core.entry import Entry, new_tuple
 from . import earlier_levels
@@ -317,7 +318,7 @@ def _after_cancel_request(
     state: OutboxState, entry: Entry, command: CommandRecord, after: CommandState
 ) -> CommandState:
     """The next state of a command that is to be cancelled, and whose attempt would otherwise lead to ``after``."""
-    if state.level < 4:
+    if state.level < DOUBT_LEVEL:
         return earlier_levels.after_cancel_request(state, entry, command, after)
     # The attempt that has just ended still counts as open. If it went unanswered, the doubt is of another kind.
     unapplied = may_have_been_applied(state, command, entry.term) is Doubt.OPEN
@@ -337,10 +338,10 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         state.hash_sum -= record_hash(active)
     state.tokens[resource] = activation
     state.hash_sum += record_hash(activation)
-    if state.level >= 3:
+    if state.level >= FENCED_TERMS_LEVEL:
         record_fenced_term(state, activation)
     guarantee = activation.guarantee
-    if state.level >= 4 and active is not None and STRENGTH[active.guarantee] < STRENGTH[guarantee]:
+    if state.level >= DOUBT_LEVEL and active is not None and STRENGTH[active.guarantee] < STRENGTH[guarantee]:
         # Repeating an attempt is safe only if both the attempt and its repeat have a guarantee that makes it so.
         guarantee, state.strengthened[resource] = active.guarantee, entry.index
     transitions = TRANSITIONS[TAKE_OVER_BY_GUARANTEE[guarantee]]
@@ -353,7 +354,9 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         command.lost_attempts += 1
         command.maybe_applied |= guarantee != FENCED
         if command.cancel_ns and (
-            state.level >= 4 or guarantee != FENCED or (state.level < 3 and command.maybe_applied)
+            state.level >= DOUBT_LEVEL
+            or guarantee != FENCED
+            or (state.level < FENCED_TERMS_LEVEL and command.maybe_applied)
         ):
             # The command may have been applied, and its cancel request forbids another attempt.
             after = CommandState.IN_DOUBT

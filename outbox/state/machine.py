@@ -13,11 +13,11 @@ from typing import Any
 
 from google_crc32c import extend as crc_extend
 
+from ...base.levels import FENCED_TERMS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
 from . import codec, enqueued, follow_ups, lifecycle, losses, operator_requests, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
-from .runs import RUNS_LEVEL
 from .sealing import seal
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
@@ -101,7 +101,7 @@ class OutboxMachine(OutboxState):
         enqueued.add_enqueued(self, commands)
 
     def level_raised(self, level: int, index: int) -> None:
-        if self.level < 3 <= level:
+        if self.level < FENCED_TERMS_LEVEL <= level:
             for activation in (*(record.activation for record in self.activations), *self.tokens.values()):
                 lifecycle.record_fenced_term(self, activation)
         if self.level < RUNS_LEVEL <= level:

@@ -8,7 +8,6 @@ from typing import NamedTuple, TypeVar
 ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
 """The states that can have a follow-up."""
 FOLLOW_UP_PREFIX = "on-end-"
-IN_LANE_LEVEL = 5
 MACHINE = "state-machine"
 """The name of the resource that passes follow-ups to the application's state machine."""
 

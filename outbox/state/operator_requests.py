@@ -5,6 +5,7 @@ History notes are replicated state: rewording one would make nodes of different 
 
 from __future__ import annotations
 
+from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, REVIVAL_LEVEL
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import begin_change, finish_change, is_current
@@ -14,7 +15,7 @@ from .corrections import correct_result
 from .follow_ups import overtaken_by
 from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
-from .revival import AMENDMENT_LEVEL, REVIVAL_LEVEL, amend, dismiss, may_be_revived, revive
+from .revival import amend, dismiss, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
 from .uncertainty import may_have_been_applied
@@ -48,7 +49,7 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
         note = f"asked to be cancelled, and an attempt may have been applied: {cancel.note}".rstrip(": ")
     if trigger is not Trigger.CANCEL_LATER:
         command.error = note
-    if trigger is Trigger.CANCEL and state.level >= 4:
+    if trigger is Trigger.CANCEL and state.level >= DOUBT_LEVEL:
         command.maybe_applied = False  # The leader's query has ruled out the unanswered attempts.
     finish_change(state, entry, command, after, command.attempt, command.token, note)
     return [command]
@@ -62,7 +63,7 @@ def would_keep_cancel(state: OutboxState, command: CommandRecord) -> bool:
 
 def _cancel_trigger(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
     """Choose the transition for a cancel. None of them leaves the command waiting for another attempt."""
-    if state.level < 4:
+    if state.level < DOUBT_LEVEL:
         return earlier_levels.cancel_trigger(state, entry, command, cancel)
     if command.state is _IN_DOUBT:
         return Trigger.CANCEL_LATER
@@ -193,6 +194,6 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
 
 
 def _is_uncertain(state: OutboxState, entry: Entry, command: CommandRecord) -> bool:
-    if state.level < 4:
+    if state.level < DOUBT_LEVEL:
         return earlier_levels.is_uncertain(state, entry, command)
     return bool(may_have_been_applied(state, command, entry.term))

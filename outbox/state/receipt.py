@@ -13,9 +13,6 @@ from typing import NamedTuple
 
 import google_crc32c
 
-RECEIPTS_LEVEL = 6
-"""The feature level from which commands have receipts, and the state lists losses."""
-
 _LAYOUT = Struct(">Iqqd")
 RECEIPT_BYTES = _LAYOUT.size
 _OF_MACHINE = Struct(">Q?")

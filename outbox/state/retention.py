@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from itertools import takewhile
 
+from ...base.levels import FAILED_FOLLOW_UPS_LEVEL, PURGE_LEVEL, SCHEDULED_IDS_LEVEL, UUID_VARIANT_LEVEL
 from ...raft.core.entry import Entry
 from .blocks import Run
-from .bookkeeping import FAILED_FOLLOW_UPS_LEVEL, drop_loss
+from .bookkeeping import drop_loss
 from .codec import Retention
 from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
 from .record import CommandRecord
@@ -52,7 +53,7 @@ def is_expired(state: OutboxState, operation_id: str) -> bool:
     """Whether the timestamp in an unknown id is so old that the cluster may have had the command and forgotten it."""
     if not 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns:
         return False
-    return state.level < 3 or has_uuid_variant(operation_id)
+    return state.level < UUID_VARIANT_LEVEL or has_uuid_variant(operation_id)
 
 
 def next_due_ns(state: OutboxState) -> int:
@@ -62,7 +63,7 @@ def next_due_ns(state: OutboxState) -> int:
 
 
 def _purge_due_ns(state: OutboxState) -> int:
-    if state.level < 3 or state.forgotten == state.purge.forgotten:
+    if state.level < PURGE_LEVEL or state.forgotten == state.purge.forgotten:
         return 0
     return state.purge.time_ns + min(state.retention.age_limit_ns or PURGE_INTERVAL_NS, PURGE_INTERVAL_NS)
 
@@ -165,4 +166,4 @@ def _forget_resident(state: OutboxState) -> tuple[int, int]:
 
 def _judged_at_ns(state: OutboxState, command: CommandRecord | Run) -> int:
     """The time that an id's timestamp is compared with. A scheduled row's id is ahead of its submission."""
-    return command.finished_ns if state.level >= 4 else command.submitted_ns
+    return command.finished_ns if state.level >= SCHEDULED_IDS_LEVEL else command.submitted_ns

@@ -6,17 +6,14 @@ with its index and history, and lookups skip the archived copy until the retenti
 
 from __future__ import annotations
 
+from ...base.levels import DOUBT_LEVEL, FAILED_FOLLOW_UPS_LEVEL
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
-from .bookkeeping import FAILED_FOLLOW_UPS_LEVEL
 from .command_state import CommandState
 from .on_end import is_follow_up_id
 from .record import TERMINAL, CommandRecord
 from .state import OutboxState
 from .state_digest import command_hash_sum, hidden_hash, sum_of
-
-REVIVAL_LEVEL = 3
-AMENDMENT_LEVEL = 5
 
 STORED_ANSWER = " (the resource's stored answer)"
 """A suffix for the error text, added when the resource only repeated its stored answer to an earlier request.
@@ -37,7 +34,7 @@ def why_final(command: CommandRecord, level: int) -> str:
     """Why a failed command cannot be sent again at this feature level; empty if it can."""
     if command.rows[-2].state == CommandState.DEAD or was_dismissed(command, level):
         return "it was discarded, which is permanent"
-    if level < 4 and (command.maybe_applied or command.lost_attempts):
+    if level < DOUBT_LEVEL and (command.maybe_applied or command.lost_attempts):
         return "an earlier attempt went unanswered, so sending it again needs feature level 4"
     if command.error.endswith(STORED_ANSWER) or command.error.startswith(_FROM_THE_LEDGER):
         return "the resource answered from its record of an earlier request, so it is not sent again"

@@ -11,8 +11,6 @@ from .command_state import CommandState
 from .record import AT_REST, CommandRecord
 
 ATTEMPTS_NOTED = 3
-RUNS_LEVEL = 6
-"""From this feature level, snapshots hold the noted times, and each resource's last ending."""
 
 
 class Run(NamedTuple):

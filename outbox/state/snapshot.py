@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
+from ...base.levels import ADDITIONS_LEVEL, FOLLOW_UPS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents, Volume, VolumeName
 from .backlog import Backlog
 from .blocks import Block
@@ -21,7 +22,7 @@ from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
 from .retention import forget_run
-from .runs import RUNS_LEVEL, Run
+from .runs import Run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
@@ -139,7 +140,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
     names, loose = [volume.name for volume in archive.volumes], [block.volume for block in archive.loose]
     head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
     chunks = [_ARCHIVE + _ENCODER.encode(head)]
-    if state.level >= 3:
+    if state.level >= ADDITIONS_LEVEL:
         additions = Additions(
             fenced_terms=sorted(state.fenced_terms.items()),
             purge=state.purge if state.purge.index else None,
@@ -220,7 +221,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
         hasher.update(chunk)
         if kind == _BLOCK and state.compact:
             _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
-        elif kind == _FOLLOW_UP and state.level >= 3:
+        elif kind == _FOLLOW_UP and state.level >= FOLLOW_UPS_LEVEL:
             _load_follow_up(state, chunk)
         elif kind == _ENQUEUED:
             _load_enqueued(state, chunk)

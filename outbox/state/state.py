@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ...base.levels import ARCHIVE_LEVEL
 from .archive import Archive
 from .backlog import Backlog, Unplaced
 from .capture import Captures
@@ -151,7 +152,7 @@ class OutboxState:
     @property
     def compact(self) -> bool:
         """Whether the feature level allows compact command records and the archive."""
-        return self.level >= 2
+        return self.level >= ARCHIVE_LEVEL
 
     @property
     def incarnation(self) -> int:

@@ -9,6 +9,7 @@ from enum import IntEnum
 from itertools import islice, pairwise, takewhile
 from typing import NamedTuple
 
+from ...base.levels import FENCED_TERMS_LEVEL
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
@@ -114,7 +115,7 @@ def may_have_been_applied(
     last_term = command.term if command.token is None else command.token.term
     if last_term == term or (command.waits_for_its_dispatch and not command.lost_attempts):
         return Doubt.NONE
-    if state.level < 3:
+    if state.level < FENCED_TERMS_LEVEL:
         fenced = earlier_levels.is_fenced(state, command) or earlier_levels.was_fenced(state, command)
     else:
         fenced = state.fenced_terms.get(command.resource, 0) >= last_term

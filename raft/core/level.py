@@ -1,7 +1,7 @@
 """Feature levels. A cluster's level says which entries its log may hold; it is set in the log and only rises.
 
-Level 1 is version 0.1.0, and docs/upgrade.md lists what the later levels add. Wherever a level is recorded, the first
-version that supports it is recorded too, so that older software can say what to install.
+Level 1 is version 0.1.0, and ``base/levels.py`` names what the later levels add. Wherever a level is recorded, the
+first version that supports it is recorded too, so that older software can say what to install.
 """
 
 from __future__ import annotations

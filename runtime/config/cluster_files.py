@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ...base.errors import ConfigurationError, TlsFailed
 from ...base.fsync import fsync
+from ...base.levels import FIRST_LEVEL
 from ...base.principal import ADMIN_ROLES, PEER
 from ...base.settings import parse_address
 from ...raft.core.level import SUPPORTED_LEVEL
@@ -179,7 +180,7 @@ def node_tables(
         waits += "bootstrap = false    # never found a cluster in an empty directory\n"
     if incarnation > 1:
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
-    if initial_level > 1:
+    if initial_level > FIRST_LEVEL:
         waits += f"initial_level = {initial_level}\n"
     keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
     keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}

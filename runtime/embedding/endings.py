@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...base.errors import FencepostError
+from ...base.levels import MACHINES_LEVEL
 from ...base.token import FencingToken
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
@@ -30,7 +31,7 @@ from ...resources.common.outcomes import BEHIND, again, failed, succeeded, unkno
 from .applying import ProposalApplier, short_text
 from .codec import checked
 from .dedupe import DELIVERED
-from .envelope import MACHINES_LEVEL, Delivery, Status, decode_result, encode_envelope
+from .envelope import Delivery, Status, decode_result, encode_envelope
 
 FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
 """An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""

@@ -29,8 +29,6 @@ FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
-MACHINES_LEVEL = 6
-"""The feature level that machines on disk and versions of machines need."""
 SNAPSHOT_MAGIC = b"fpm"
 """How the snapshot of an application's state machine starts, in every format version."""
 

@@ -18,8 +18,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
+from ...base.levels import CANCEL_IN_DOUBT_LEVEL, METADATA_LEVEL
 from ...base.logs import get_logger
-from ...base.metadata import METADATA_LEVEL
 from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.service.submissions import ClientService
@@ -39,7 +39,6 @@ WAIT_S = 5
 """How long due commands wait for a source that is not read, unless it has ``wait_for_cancellations``."""
 SWEPT_AT_ONCE = 5000
 PROPOSED_AT_ONCE = 256
-CANCEL_IN_DOUBT_LEVEL = 4
 
 
 class Cancellations:

@@ -25,8 +25,6 @@ from ...outbox.state.record import FINAL, CommandRecord
 from ...outbox.state.transitions import AttemptVerdict, Finding
 from .endings import Ending
 
-ENDINGS_LEVEL = 4
-"""Below this feature level, the entries cannot express an ending, and the command is cancelled instead."""
 _BEFORE = "before the restore"
 
 

@@ -14,18 +14,17 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from ...base.errors import NotLeader
+from ...base.levels import ENDINGS_LEVEL, RECEIPTS_LEVEL, STAMPS_LEVEL
 from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.state.codec import OutboxEntry, Tick
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
-from ...outbox.state.receipt import RECEIPTS_LEVEL
 from ...outbox.state.record import TERMINAL
-from ...raft.node.apply.counterparts import STAMPS_LEVEL
 from ...raft.node.loop import RaftLoop
 from .agreement.gate import AgreementGate
 from .cancellations import PROPOSED_AT_ONCE, Cancellations
-from .ending_entries import ENDINGS_LEVEL, abandon, cancel_unapplied, concerns, entries_for
+from .ending_entries import abandon, cancel_unapplied, concerns, entries_for
 from .endings import Ending
 from .rows import notes_of
 from .table import Kept

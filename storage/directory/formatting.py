@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ...base.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
+from ...base.levels import FIRST_LEVEL
 from ...base.logs import get_logger
 from ...raft.core.level import FIRST_VERSIONS, check_supported
 from ..disk import Disk
@@ -68,7 +69,7 @@ def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     body = {name: value for name, value in identity._asdict().items() if value or name not in ("origin", "excluded")}
     if identity.machine_version == 1:
         del body["machine_version"]
-    if identity.level == 1:
+    if identity.level == FIRST_LEVEL:
         del body["level"]
         write_state(disk, path, IDENTITY, body)
     else:

@@ -13,12 +13,12 @@ from typing import Any
 import uvloop
 
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
+from fencepost.base.levels import INSTANCES_LEVEL
 from fencepost.jepsen.cluster.local import free_peer_addresses, free_port
 from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.outbox.state.codec import decode_submission
-from fencepost.raft.node.apply.cluster import INSTANCES_LEVEL
 from fencepost.runtime.config.cluster_files import client_address, node_tables
 from fencepost.runtime.config.extensions import Extensions
 from fencepost.runtime.config.file import load

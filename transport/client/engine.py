@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any
 
 from ...base.backoff import backoff
 from ...base.errors import FencepostError
-from ...base.metadata import METADATA_LEVEL
-from ...outbox.requests import COMMIT_NOTICE, DONE_WITH_NOTICE, NOTICE_LEVEL, Answer, AnswerStatus, Wait
+from ...base.levels import METADATA_LEVEL, NOTICE_LEVEL
+from ...outbox.requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Wait
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..wire.codec import Welcome, encode_propose, encode_submit

@@ -15,12 +15,11 @@ from collections import OrderedDict
 from itertools import islice, takewhile
 
 from ...base.errors import CommandInvalid, FencepostError, OperationIdExpired, OperationIdReused, TooLarge
+from ...base.levels import ORDERED_LEVEL
 from .requests import Lane, Request, held_back
 
 ORDERED_MAX = 256
 """The most commands with a lane in one frame. A node keeps the order of only so many (``LANE_READS_MAX``)."""
-ORDERED_LEVEL = 4
-"""Nodes that support this feature level keep the order within a frame."""
 REFUSALS = (OperationIdReused, OperationIdExpired, CommandInvalid, TooLarge)
 """Errors that concern only one command. That command never runs, so even a strict lane goes on."""
 

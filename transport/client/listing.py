@@ -9,6 +9,7 @@ from typing import Protocol
 from ...api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
 from ...api.method import R, Request
 from ...api.status import Status
+from ...base.levels import NEWEST_FIRST_LEVEL, SCHEDULED_FILTER_LEVEL
 from ...base.times import Duration
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 
@@ -38,9 +39,9 @@ class Listing(AsyncIterator[CommandSummary]):
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
             # Older versions ignore these options. The leader may change between pages, so check before each.
             if query.order == "newest":
-                await self._require(2, "lists only the oldest first")
+                await self._require(NEWEST_FIRST_LEVEL, "lists only the oldest first")
             if query.scheduled is not None:
-                await self._require(4, "does not say which commands are scheduled")
+                await self._require(SCHEDULED_FILTER_LEVEL, "does not say which commands are scheduled")
             page = await self._client.ask(query, timeout_s=self._timeout_s)
             rows, query.after_index = [row for row in page.commands if query.matches(row)], page.next_after
             self._left = self._left - len(rows) if page.next_after else 0

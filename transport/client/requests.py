@@ -19,7 +19,8 @@ from ...base.errors import (
     OutcomeUnknown,
     TransportError,
 )
-from ...base.metadata import METADATA_LEVEL, without_trace
+from ...base.levels import METADATA_LEVEL
+from ...base.metadata import without_trace
 from ...base.values import suggested
 from ...outbox.requests import Answer
 from ...outbox.state.codec import METADATA_HEAD, decode_submission, encode, with_metadata

@@ -10,8 +10,8 @@ import click
 from ....api.losses import LISTED_MAX, AcceptLoss, ListLosses, LostCommand, RedoEffects
 from ....api.method import to_wire
 from ....api.status import GetStatus
+from ....base.levels import RECEIPTS_LEVEL
 from ....base.values import suggested
-from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....raft.core.level import LevelTooLow
 from ....transport.client.api import Client
 from ...app import Session, subcommand

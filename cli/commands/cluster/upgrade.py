@@ -10,6 +10,7 @@ from ....api.cluster import UpgradeCluster
 from ....api.method import R, Request, to_wire
 from ....api.status import GetStatus, Status
 from ....base.errors import NotFound
+from ....base.levels import CLUSTER_ENTRIES_LEVEL
 from ....raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...app import Session, at_terminal, confirm, subcommand
 
@@ -44,9 +45,10 @@ def ask_upgraded_leader(session: Session, request: Request[R]) -> R:
     except NotFound as error:
         if not error.message.startswith("no method"):
             raise
+        needed = FIRST_VERSIONS[CLUSTER_ENTRIES_LEVEL]
         raise LevelTooLow(
             f"the leader, {session.ask(GetStatus()).node_id}, supports only level 1",
-            next_step=f"once every member runs {FIRST_VERSIONS[2]} or later:  fencepost cluster upgrade",
+            next_step=f"once every member runs {needed} or later:  fencepost cluster upgrade",
         ) from None
 
 

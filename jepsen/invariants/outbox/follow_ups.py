@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
+from ....base.levels import LINKED_FOLLOW_UPS_LEVEL
 from ....outbox.state.codec import ABANDON, ENQUEUE, PLACE, Abandon, decode
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
@@ -104,7 +105,7 @@ class OneFollowUp(Property):
                 raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
-            if machine.level >= 4:
+            if machine.level >= LINKED_FOLLOW_UPS_LEVEL:
                 self._endings[own[0].id] = entry.index, operation
         if created:
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from ....base.levels import RECEIPTS_LEVEL
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import LOSSES
 from ....outbox.state.command_state import CommandState
@@ -12,7 +13,6 @@ from ....outbox.state.corrections import is_resolved_by_operator
 from ....outbox.state.follow_ups import find_command, origin_of
 from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.machine import OutboxMachine
-from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ....base.levels import STAMPS_LEVEL
 from ....raft.core.entry import Entry, EntryKind
-from ....raft.node.apply.counterparts import STAMPS_LEVEL
 from ..ledger import Ledger
 from ..observed import ObservedNode
 from ..property import Property

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from ....base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, FENCED_TERMS_LEVEL, REVIVAL_LEVEL
 from ....base.token import FencingToken
 from ....outbox.state.codec import (
     Abandon,
@@ -88,7 +89,7 @@ class RuleState(NamedTuple):
         """Whether it is certain that no attempt so far has applied the command or still can. At a fenced resource, an
         outcome from the current leader is enough, because the fence stops the unanswered attempts of earlier leaders.
         """
-        if level >= 4 and not fenced:
+        if level >= DOUBT_LEVEL and not fenced:
             return not self.maybe_applied  # Only a query or an operator clears this after a lost attempt.
         settled = fenced and self.token is not None and self.token.term == entry.term
         return not self.maybe_applied and (settled or not self.lost)
@@ -225,7 +226,7 @@ class OutboxRules(Property):
         heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced, level=level)
         if was.unwanted and verdict in _AGAIN and heard:
             allowed_states = (CommandState.CANCELLED,)
-        elif was.unwanted and verdict in _AGAIN and (level >= 4 or not fenced):
+        elif was.unwanted and verdict in _AGAIN and (level >= DOUBT_LEVEL or not fenced):
             allowed_states = (CommandState.IN_DOUBT,)
         after = operation.state if counts and operation.state in allowed_states else None
         if counts and after is None:
@@ -242,11 +243,13 @@ class OutboxRules(Property):
         highest, level = FencingToken(0, 0) if previous is None else previous.token, replay.applier.cluster.level
         current = _is_current(entry, made.token, highest)
         # From feature level 4 the guarantee under which the attempt was made counts as well as the new one.
-        guarantees = {made.guarantee, previous.guarantee} if previous and level >= 4 else {made.guarantee}
+        guarantees = {made.guarantee, previous.guarantee} if previous and level >= DOUBT_LEVEL else {made.guarantee}
         for operation, was in touched.values():
             left = was.state is CommandState.DISPATCHED and was.token is not None and was.token < made.token
             # Below feature level 4, a fenced resource may get another attempt of a command that is to be cancelled.
-            not_repeated = level >= 4 or made.guarantee == "keyed" or (was.maybe_applied and level < 3)
+            not_repeated = (
+                level >= DOUBT_LEVEL or made.guarantee == "keyed" or (was.maybe_applied and level < FENCED_TERMS_LEVEL)
+            )
             doubtful = "naked" in guarantees or (was.unwanted and not_repeated)
             after = CommandState.IN_DOUBT if doubtful else CommandState.COMMITTED
             then = was._replace(
@@ -349,11 +352,11 @@ def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
     the resource's ledger, which would give the same answer again. At feature level 3, every attempt must also have been
     answered.
     """
-    if operation.state is not CommandState.FAILED or replay.applier.cluster.level < 3:
+    if operation.state is not CommandState.FAILED or replay.applier.cluster.level < REVIVAL_LEVEL:
         return False
     recorded = any(each in operation.error for each in ("stored answer", "OPERATION_ID_REUSED", "LANE_SUPERSEDED"))
     discarded = operation.history[-1].note.startswith("discarded")
-    unanswered = replay.applier.cluster.level < 4 and (operation.maybe_applied or operation.lost_attempts)
+    unanswered = replay.applier.cluster.level < DOUBT_LEVEL and (operation.maybe_applied or operation.lost_attempts)
     return not (unanswered or recorded or discarded)
 
 
@@ -392,12 +395,12 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
     doubtful = unwanted._replace(state=CommandState.IN_DOUBT)
     if was.state is CommandState.DISPATCHED:
-        return doubtful if level >= 4 and was.token != made.token else unwanted
-    if level >= 5 and (was.state in ("in-doubt", "dead") or _may_be_sent_again(operation, replay)):
+        return doubtful if level >= DOUBT_LEVEL and was.token != made.token else unwanted
+    if level >= AMENDMENT_LEVEL and (was.state in ("in-doubt", "dead") or _may_be_sent_again(operation, replay)):
         return unwanted
     if was.state not in _FREE:
         return unwanted if made.also_in_doubt and was.state is CommandState.IN_DOUBT else was
-    if level >= 4 and made.absent:
+    if level >= DOUBT_LEVEL and made.absent:
         return cancelled._replace(maybe_applied=False)
     fenced = _is_fenced(replay, operation)
     heard = was.all_attempts_settled(entry, fenced=fenced, level=level)
@@ -409,12 +412,12 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
     # No leader can have executed the command if none has activated the resource in the command's term or later. The
     # product makes use of that from feature level 3.
-    since = was.token.term if was.token and level >= 4 else operation.term
-    inactive = level >= 3 and _active_token(replay, operation.resource).term < since
-    behind = level >= 4 and not was.attempt and _is_behind_scheduled(replay, operation)
+    since = was.token.term if was.token and level >= DOUBT_LEVEL else operation.term
+    inactive = level >= FENCED_TERMS_LEVEL and _active_token(replay, operation.resource).term < since
+    behind = level >= DOUBT_LEVEL and not was.attempt and _is_behind_scheduled(replay, operation)
     if heard and (timed or of_this_leader or inactive or behind):
         return cancelled
-    if level >= 4:
+    if level >= DOUBT_LEVEL:
         return doubtful
     behind_the_fence = was.token is None or was.token < made.token
     return cancelled if made.absent and behind_the_fence else unwanted

@@ -12,12 +12,13 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ....base.levels import RESUMED_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import AT_REST, CommandRecord, HistoryRow
 from ....outbox.status import Finding, Severity
 from ....raft.core.entry import Entry, EntryKind, Snapshot
-from ....raft.node.apply.cluster import RESUMED_LEVEL, SetPause, decode_change
+from ....raft.node.apply.cluster import SetPause, decode_change
 from ..ledger import Ledger
 from ..observed import ObservedNode
 from ..property import Property

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
+from ....base.levels import STAMPS_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.calls.batch import attempt_of
 from ....outbox.dispatch.policy import OnDead
@@ -24,7 +25,6 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.record import AT_REST, CommandRecord
 from ....outbox.status import HealthState
-from ....raft.node.apply.counterparts import STAMPS_LEVEL
 from ...sim.resource import OutsideResource, ResourceCall, ResourceSpec
 from ..ledger import Ledger
 from ..property import Property

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
+from ....base.levels import DOUBT_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.requests import Wait
 from ....outbox.resource import Guarantee
@@ -173,7 +174,7 @@ def stall(stage: Stage, where: str) -> None:
 def _edited(spec: ResourceSpec, level: int, random: Random) -> ResourceSpec | None:
     """A definition as it might stand in one node's file. None removes the resource."""
     # Below feature level 4, an attempt is not judged by the guarantee under which it was made (docs/upgrade.md).
-    may_drop_keys = spec.guarantee is Guarantee.KEYED and level >= 4
+    may_drop_keys = spec.guarantee is Guarantee.KEYED and level >= DOUBT_LEVEL
     removed = random.choice(("credit", "settle"))
     policies = (
         replace(spec.dispatch, limits=Limits(random.choice((3, 1000)))),

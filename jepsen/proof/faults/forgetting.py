@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ....base.levels import STAMPS_LEVEL
 from ....base.units import SECOND
 from ....outbox.state.codec import Command
-from ....raft.node.apply.counterparts import STAMPS_LEVEL
 from ...invariants import PropertyViolated
 from ...sim.node import SimNode
 from ...sim.table import Database

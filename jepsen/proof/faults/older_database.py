@@ -6,11 +6,11 @@ from random import Random
 from typing import Any
 
 from ....base.errors import OperationIdReused
+from ....base.levels import RECEIPTS_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.resource import Guarantee
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import EFFECT_LOST, Lost
-from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....outbox.state.record import TERMINAL, CommandRecord
 from ....runtime.sources.rows import note_of_source
 from ...invariants.outbox.losses import missing_effects, row_of

@@ -51,7 +51,7 @@ MUTANTS = (
     _mutant(
         "a cancel relies on the most recent activations",
         earlier_levels.was_fenced,
-        "if state.level >= 3:",
+        "if state.level >= FENCED_TERMS_LEVEL:",
         "if False:",
     ),
     _mutant(

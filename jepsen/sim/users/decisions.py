@@ -11,6 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from ....base.errors import StorageError
+from ....base.levels import REVIVAL_LEVEL
 from ....base.units import SECOND
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.listing import Filter, scan
@@ -60,7 +61,7 @@ class Decisions:
         leader = self._world.leader()
         if leader is None or self.client.job is not None:
             return
-        if leader.machine.level >= 3 and (failed := recent_failures(leader)) and self._random() < 0.25:
+        if leader.machine.level >= REVIVAL_LEVEL and (failed := recent_failures(leader)) and self._random() < 0.25:
             operation_id = failed[int(self._random() * len(failed))].operation_id
             method, parameters = self._redrive_or_cancel()
             self.client.call(method, id=operation_id, timeout_s=3.0, **parameters)

@@ -8,14 +8,13 @@ from collections.abc import Iterable
 import msgspec
 
 from ....base.errors import StorageCorrupt, UnknownEntry
+from ....base.levels import CLUSTER_ENTRIES_LEVEL, INSTANCES_LEVEL, RESUMED_LEVEL
 from ...core.entry import Entry
 from ...core.level import FIRST_VERSIONS, check_supported
 from ...reports import Pause
 from .counterparts import Counterpart, SetCounterpart
 
 TOKENS_MAX = 10_000
-INSTANCES_LEVEL = 5
-RESUMED_LEVEL = 6
 
 
 class Instances(msgspec.Struct, frozen=True, tag="instances"):
@@ -113,7 +112,7 @@ def level_entry(level: int, instances: Instances | None = None) -> bytes:
 class ClusterMachine:
     """Applies ``CLUSTER`` entries. It also applies the no-op at index 1, which may carry a new cluster's level."""
 
-    since_level = 2
+    since_level = CLUSTER_ENTRIES_LEVEL
 
     def __init__(self) -> None:
         self.state = ClusterState()

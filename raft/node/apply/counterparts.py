@@ -11,9 +11,6 @@ from enum import StrEnum
 
 from msgspec import Struct, field
 
-STAMPS_LEVEL = 5
-"""The feature level from which the log holds these records."""
-
 
 class Loss(StrEnum):
     LOG = "log"

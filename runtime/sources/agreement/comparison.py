@@ -7,7 +7,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ....outbox.state.receipt import RECEIPTS_LEVEL, table_number
+from ....base.levels import RECEIPTS_LEVEL
+from ....outbox.state.receipt import table_number
 from ....raft.node.apply.counterparts import Counterpart, Disagreement, Loss, Other
 from ..table import Owner, SourceState, Stamp
 from .cluster_ids import DISPOSABLE, is_dev, is_of_kept_directory, is_thrown_away

@@ -7,11 +7,12 @@ from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError, NotLeader, WrongCluster
+from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ....outbox.dispatch.sources import Leadership
 from ....outbox.state.codec import TIME_NS_MAX
-from ....outbox.state.receipt import RECEIPTS_LEVEL, receipt_encoder, table_number
+from ....outbox.state.receipt import receipt_encoder, table_number
 from ....outbox.state.retention import forgotten_until_ns
-from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart
+from ....raft.node.apply.counterparts import Counterpart
 from ..endings import EndingKeeper
 from ..kept import KeptRows
 from ..table import Owner, Row, SourceState, Stamp, Table, TableChanged, how_to_migrate, run_on

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from ....base.errors import OperationIdReused
+from ....base.levels import RECEIPTS_LEVEL
 from ....base.token import FencingToken
 from ....base.units import SECOND
 from ....outbox.dispatch.sources import SourceGate
 from ....outbox.resource import Fence
 from ....outbox.state.follow_ups import awaited_ending
 from ....outbox.state.loss_table import EFFECT_LOST
-from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....outbox.state.record import CommandRecord
 from ....outbox.status import Cause
 from ..table import Row

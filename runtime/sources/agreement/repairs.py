@@ -23,6 +23,7 @@ from ....api.losses import (
 )
 from ....api.method import serves
 from ....base.errors import Busy, NotFound, NotLeader, OutcomeUnknown, WrongState
+from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ....base.replies import Reply
 from ....base.values import suggested
 from ....outbox.dispatch.proposing import propose
@@ -32,9 +33,7 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.follow_ups import find_command, has_newer_ending, origin_of
 from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
-from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....outbox.state.record import TERMINAL, CommandRecord
-from ....raft.node.apply.counterparts import STAMPS_LEVEL
 from ....raft.node.calls import PendingCall, unknown
 from .events import OperatorAccepts, Refuse, Store
 from .step import step

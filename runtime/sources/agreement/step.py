@@ -7,12 +7,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ....outbox.resource import Guarantee
 from ....outbox.state.codec import Losses
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import MACHINE
-from ....outbox.state.receipt import RECEIPTS_LEVEL, is_of_row
-from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart, Disagreement, Loss, ReusableIds
+from ....outbox.state.receipt import is_of_row
+from ....raft.node.apply.counterparts import Counterpart, Disagreement, Loss, ReusableIds
 from . import comparison, stamps
 from .events import (
     Action,

@@ -16,17 +16,17 @@ from msgspec.structs import replace
 from ....api.handlers.levels import FeatureLevels
 from ....api.losses import DisagreementStatus
 from ....base.errors import NotLeader
+from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ....leases.state.machine import CoordinationMachine
 from ....outbox.dispatch.proposing import CallbackSink, propose
 from ....outbox.dispatch.sources import Dispatching, Leadership
 from ....outbox.state.codec import Losses, OutboxEntry, Tick
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.machine import OutboxMachine
-from ....outbox.state.receipt import RECEIPTS_LEVEL
 from ....raft.core.entry import EntryKind
 from ....raft.core.level import LevelTooLow
 from ....raft.node.apply.cluster import encode_change
-from ....raft.node.apply.counterparts import STAMPS_LEVEL, Counterpart, SetCounterpart
+from ....raft.node.apply.counterparts import Counterpart, SetCounterpart
 from ....raft.node.loop import RaftLoop
 from ....storage.directory.identity import DataDirectory
 from ..table import Owner
