@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+FIRST_INCARNATION = 1
+"""The incarnation of a cluster that has never been restored or recovered by force."""
+
 
 class FencingToken(NamedTuple):
     """The ``(incarnation, term)`` of the leader that executes a command. Tokens are compared in that order.

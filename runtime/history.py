@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from ..api.status import Check, HistoryStatus
 from ..base.errors import StorageError
+from ..base.token import FIRST_INCARNATION
 from ..raft.node.loop import RaftLoop
 from ..storage.directory.identity import DataDirectory
 from ..transport.wire.history import History
@@ -26,7 +27,7 @@ class HistoryKeeper:
             origin=directory.identity.origin,
             excluded=directory.identity.excluded,
             met=directory.known_instances(),
-            first_founder=directory.incarnation == 1 and bool(directory.voters),
+            first_founder=directory.incarnation == FIRST_INCARNATION and bool(directory.voters),
             configuration=lambda: loop.raft.configuration,
             changed=self._changed,
         )
@@ -36,7 +37,7 @@ class HistoryKeeper:
     def founded(self, founder: str) -> None:
         """The log's first entry was applied, and names the first leader's data directory and the time."""
         # A forced recovery keeps that entry, but begins a history of its own.
-        if self._directory.incarnation == 1:
+        if self._directory.incarnation == FIRST_INCARNATION:
             self.history.take_origin(f"founding by {founder}")
 
     def _changed(self, disconnect: bool) -> None:

@@ -15,7 +15,7 @@ from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
 from ...outbox.health.facts import NodeFacts
-from ...outbox.state.codec import NEVER_NS
+from ...outbox.state.codec import ONLY_TO_CANCEL_NS
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by
 from ...outbox.state.listing import Filter, scan
@@ -299,7 +299,7 @@ class NodeQueries:
             finished_ns=command.finished_ns or None,
             result=json_or_text(command.result),
             error=command.error or None,
-            not_before_ns=command.not_before_ns if 0 < command.not_before_ns < NEVER_NS else None,
+            not_before_ns=command.not_before_ns if 0 < command.not_before_ns < ONLY_TO_CANCEL_NS else None,
             scheduled=self._is_scheduled(command),
             cancel_asked_ns=command.cancel_ns or None,
             follows=origin_of(command),
@@ -307,7 +307,7 @@ class NodeQueries:
         )
 
     def _is_scheduled(self, command: CommandRecord) -> bool:
-        return command.state not in TERMINAL and self.now_ns() < command.not_before_ns < NEVER_NS
+        return command.state not in TERMINAL and self.now_ns() < command.not_before_ns < ONLY_TO_CANCEL_NS
 
     def may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term

@@ -16,7 +16,7 @@ from typing import Any
 from ...base.errors import ConfigurationError, FencepostError
 from ...base.token import FencingToken
 from ...runtime.application.definitions import ResourceFactory
-from ...runtime.sources.agreement.cluster_ids import DISPOSABLE
+from ...runtime.sources.agreement.cluster_ids import DISPOSABLE, is_disposable
 from ...runtime.sources.settings import SourceSettings
 
 __all__ = ["DISPOSABLE", "free_source", "in_use", "take_ledger"]
@@ -33,7 +33,7 @@ async def free_source(source: SourceSettings, cluster_id: str = DISPOSABLE, *, r
     try:
         with suppress(FencepostError):
             owner = await table.owner()
-            if owner and owner.cluster != cluster_id and not owner.cluster.startswith(DISPOSABLE):
+            if owner and owner.cluster != cluster_id and not is_disposable(owner.cluster):
                 return owner
             if rows:
                 await table.clear("fencepost_outbox")
@@ -54,7 +54,7 @@ async def take_ledger(make: ResourceFactory, cluster_id: str, giver: str = DISPO
             await resource.open()
             if (stored := await resource.foreign_fence()) is None:
                 return cluster_id if await resource.fence() else ""
-            if stored.cluster != giver and not stored.cluster.startswith(DISPOSABLE):
+            if stored.cluster != giver and not is_disposable(stored.cluster):
                 return str(stored.cluster)
             await resource.release(_BEFORE_FIRST_TERM, "tests", stored.cluster)
         return ""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ...base.errors import StorageCorrupt
 from ...outbox.resource import Guarantee
-from ...outbox.state.codec import NEVER_NS, encode
+from ...outbox.state.codec import ONLY_TO_CANCEL_NS, encode
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry
 from ...storage.directory.identity import DataDirectory
@@ -198,7 +198,7 @@ def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
     ledger = properties.ledger
     submitted = set(map(encode, ledger.world.submitted.values()))
     for name in ledger.world.database.cancelled if ledger.world.database else ():
-        submitted.add(encode(ledger.world.submitted[name]._replace(not_before_ns=NEVER_NS, deadline_ns=0)))
+        submitted.add(encode(ledger.world.submitted[name]._replace(not_before_ns=ONLY_TO_CANCEL_NS, deadline_ns=0)))
     for entry in unrequested(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
         if (
             entry.term in ledger.leaderships

@@ -11,6 +11,7 @@ from typing import Any
 from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FenceError, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
+from ...base.token import FIRST_INCARNATION
 from ..capabilities import Capabilities, capabilities
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
@@ -115,7 +116,7 @@ class ResourceSession:
     def fill(self) -> Scan:
         """Fill the queue from the replicated state. Commands that arrive meanwhile are added by further passes."""
         self.filling, machine = True, self._context.machine
-        if (token := self._authority.token).incarnation > 1 and is_queryable(self.resource):
+        if (token := self._authority.token).incarnation > FIRST_INCARNATION and is_queryable(self.resource):
             queue = self.dispatcher.queue
             self.dispatcher.restored = RestoredLanes(self._context, self.name, token, queue, self.resolver)
         blocks = self._managed.definition.dispatch.on_dead is OnDead.BLOCK

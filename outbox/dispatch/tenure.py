@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ...base.token import FIRST_INCARNATION
 from ...raft.core.entry import Entry
 from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities
@@ -105,16 +106,16 @@ class Tenure:
             session.enter(ActivationState.RECOVERING)
         if last_applied < self._term_start_index:
             return
-        if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
+        if self.token.incarnation > FIRST_INCARNATION and not self._context.node_loop.knows_time():
             return  # Wait for cluster time, which is needed to tell which commands were due before the restore.
-        if self.token.incarnation > 1 and self._follow_ups.has_inherited:
+        if self.token.incarnation > FIRST_INCARNATION and self._follow_ups.has_inherited:
             self._follow_ups.enqueue()
             # The earlier incarnation may have executed the waiting follow-ups too. They can be marked as possibly
             # applied only once they have a log index, so wait for that.
             return
         self.record_definitions()
         self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
-        if self.token.incarnation == 1:
+        if self.token.incarnation == FIRST_INCARNATION:
             # The cluster was never restored, so no commands need to be marked as possibly applied first.
             self._begin_acting()
         else:

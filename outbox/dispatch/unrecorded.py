@@ -24,7 +24,7 @@ from ...base.token import FencingToken
 from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities
 from ..resource import Guarantee
-from ..state.codec import NEVER_NS, Cancel, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
+from ..state.codec import ONLY_TO_CANCEL_NS, Cancel, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
 from ..state.command_state import CommandState
 from ..state.earlier_levels import was_fenced
 from ..state.record import AT_REST, CommandRecord
@@ -93,7 +93,7 @@ class UnrecordedAttempts:
         between the two, and the source has deleted the cancellation since.
         """
         for each in commands:
-            if each.term < self._start.term and each.not_before_ns == NEVER_NS:
+            if each.term < self._start.term and each.not_before_ns == ONLY_TO_CANCEL_NS:
                 cancel = Cancel(each.operation_id, self._token, False, "cancelled before the restore")
                 propose(self._context.node_loop, cancel)
 

@@ -61,8 +61,11 @@ NAME_BYTES_MAX = 128
 LANE_BYTES_MAX = 512
 NOTE_BYTES_MAX = 1000
 TIME_NS_MAX = 1 << 62
-NEVER_NS = TIME_NS_MAX - 1
-"""The ``not_before_ns`` of a command that enters the log only to be cancelled. It is not shown to users."""
+ONLY_TO_CANCEL_NS = TIME_NS_MAX - 1
+"""The ``not_before_ns`` of a cancelled row's command, which enters the log only so that its ending is recorded.
+
+The time never comes, so the command cannot start before the next entry cancels it. It is not shown to users.
+"""
 PAYLOAD_BYTES_MAX = 1 << 20
 OMITTED_RESULT = b"null "
 """Stands for a result that could not be kept. Every reader of JSON, in any version, takes it for null. Canonical JSON

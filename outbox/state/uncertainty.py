@@ -10,6 +10,7 @@ from itertools import islice, pairwise, takewhile
 from typing import NamedTuple
 
 from ...base.levels import FENCED_TERMS_LEVEL
+from ...base.token import FIRST_INCARNATION
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
@@ -65,7 +66,11 @@ class IncarnationStart(NamedTuple):
 
         Such a command has a not-before time in the past. All are marked before the incarnation's first activation.
         """
-        if self.incarnation == 1 or command.state is not CommandState.COMMITTED or command.maybe_applied:
+        if (
+            self.incarnation == FIRST_INCARNATION
+            or command.state is not CommandState.COMMITTED
+            or command.maybe_applied
+        ):
             return False
         is_active = any(each.token.incarnation == self.incarnation for each in state.tokens.values())
         return not is_active and command.term >= self.term and 0 < command.not_before_ns <= command.submitted_ns
@@ -79,7 +84,7 @@ def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: i
 
     Returning a point after the true start is safe, because more commands are then treated as possibly executed.
     """
-    if incarnation == 1:
+    if incarnation == FIRST_INCARNATION:
         return _NEVER_RESTORED
     events = [(each.election.token, each.time_ns) for each in state.elections]
     events += [(each.activation.token, each.time_ns) for each in state.activations]

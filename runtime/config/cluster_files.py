@@ -15,6 +15,7 @@ from ...base.fsync import fsync
 from ...base.levels import FIRST_LEVEL
 from ...base.principal import ADMIN_ROLES, PEER
 from ...base.settings import parse_address
+from ...base.token import FIRST_INCARNATION
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...storage.directory.formatting import Identity
 from ...transport.address import host_of, is_wildcard
@@ -178,7 +179,7 @@ def node_tables(
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if not bootstrap:
         waits += "bootstrap = false    # never found a cluster in an empty directory\n"
-    if incarnation > 1:
+    if incarnation > FIRST_INCARNATION:
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
     if initial_level > FIRST_LEVEL:
         waits += f"initial_level = {initial_level}\n"

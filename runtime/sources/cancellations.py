@@ -23,7 +23,16 @@ from ...base.logs import get_logger
 from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.service.submissions import ClientService
-from ...outbox.state.codec import CANCEL, NEVER_NS, Cancel, Command, OutboxEntry, encode, with_metadata, with_receipt
+from ...outbox.state.codec import (
+    CANCEL,
+    ONLY_TO_CANCEL_NS,
+    Cancel,
+    Command,
+    OutboxEntry,
+    encode,
+    with_metadata,
+    with_receipt,
+)
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine, SubmitResult
 from ...outbox.state.operator_requests import would_keep_cancel
@@ -148,7 +157,7 @@ class Cancellations:
         # A failover may keep only the first entry. The command must not run then, ahead of the earlier rows of its
         # lane. So it is scheduled for never, and the next leader cancels it.
         metadata = command.metadata if self._machine.level >= METADATA_LEVEL else None
-        command = with_metadata(Command(*command[:5], NEVER_NS), metadata or None)
+        command = with_metadata(Command(*command[:5], ONLY_TO_CANCEL_NS), metadata or None)
         if len(data := encode(command)) > (bytes_max := self._loop.raft.options.entry_bytes_max):
             return []
         cancel = Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])

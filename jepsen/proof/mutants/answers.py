@@ -33,7 +33,7 @@ MUTANTS = (
     _mutant(
         "a restored naked command is executed again",
         uncertainty.incarnation_start,
-        "if incarnation == 1:",
+        "if incarnation == FIRST_INCARNATION:",
         "if True:",
     ),
     _mutant(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ....base.token import FencingToken
+from ....base.token import FIRST_INCARNATION, FencingToken
 from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found
 from ..errors import unavailable
 from ..outcomes import Known, doubt, replayed, waits
@@ -16,7 +16,6 @@ from .records import StoredFence, check_fence, check_kept
 
 UNKNOWN = Answered(Found.UNKNOWN)
 NOTHING_FORGOTTEN = (0, 0)
-FIRST_INCARNATION = 1
 
 
 def still_holds(

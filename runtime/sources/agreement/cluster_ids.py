@@ -10,18 +10,26 @@ from __future__ import annotations
 from ..table import Owner, SourceState
 
 DISPOSABLE = "fencepost-disposable"
-"""The ids of test clusters begin with this. Tests empty their databases at any time, so nothing is compared."""
+"""The ids of test clusters begin with this."""
 DEV_CLUSTER = "dev"
 _FIRST_DEV_INCARNATION = 10**9
 """A cluster with a lower incarnation has got the id ``dev`` from an operator."""
 _FIRST_MARKED = 10**15
 """Lower incarnations are from releases before 0.5.0, which did not mark a kept directory."""
-_STEP = 1000
-"""A throw-away incarnation is a multiple of this. A kept one begins one higher, and each restore adds one."""
+_MARKS = 1000
+"""An incarnation of ``dev`` is its time in milliseconds, followed by a mark of three digits."""
+_THROWN_AWAY_MARK = 0
+_KEPT_MARK = 1
+"""Each restore adds one to the incarnation, so every higher mark means a kept directory too."""
+
+
+def is_disposable(cluster_id: str) -> bool:
+    """Whether the cluster is a test's. Tests empty their databases at any time, so its log is compared with nothing."""
+    return cluster_id.startswith(DISPOSABLE)
 
 
 def dev_incarnation(time_ns: int, *, kept: bool) -> int:
-    return time_ns // 1_000_000 * _STEP + kept
+    return time_ns // 1_000_000 * _MARKS + (_KEPT_MARK if kept else _THROWN_AWAY_MARK)
 
 
 def is_dev(owner: Owner) -> bool:
@@ -29,7 +37,7 @@ def is_dev(owner: Owner) -> bool:
 
 
 def is_thrown_away(owner: Owner) -> bool:
-    return is_dev(owner) and owner.incarnation >= _FIRST_MARKED and not owner.incarnation % _STEP
+    return is_dev(owner) and owner.incarnation >= _FIRST_MARKED and owner.incarnation % _MARKS == _THROWN_AWAY_MARK
 
 
 def is_of_kept_directory(source: SourceState) -> bool:

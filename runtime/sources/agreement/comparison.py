@@ -11,7 +11,7 @@ from ....base.levels import RECEIPTS_LEVEL
 from ....outbox.state.receipt import table_number
 from ....raft.node.apply.counterparts import Counterpart, Disagreement, Loss, Other
 from ..table import Owner, SourceState, Stamp
-from .cluster_ids import DISPOSABLE, is_dev, is_of_kept_directory, is_thrown_away
+from .cluster_ids import is_dev, is_disposable, is_of_kept_directory, is_thrown_away
 from .events import (
     Action,
     CheckRows,
@@ -52,7 +52,7 @@ def compare(log: LogState, event: SourceRead) -> list[Action]:
     restored = not is_new_dev and _follows_restore(log.owner, record, source)
     if restored and event.recovered is None:
         return [Claim(), ReadKeptRows(record.issued)]  # After the claim, the old cluster can take no more rows.
-    is_compared = not is_new_dev and not log.owner.cluster.startswith(DISPOSABLE)
+    is_compared = not is_new_dev and not is_disposable(log.owner.cluster)
     found = _disagreement(log, event, record, restored=restored) if is_compared else None
     found = None if found and found.evidence in log.record(key).accepted else found
     updated = _updated(log, key, record, stamp, found)

@@ -15,7 +15,7 @@ from ....outbox.state.loss_table import EFFECT_LOST
 from ....outbox.state.record import CommandRecord
 from ....outbox.status import Cause
 from ..table import Row
-from .cluster_ids import DISPOSABLE
+from .cluster_ids import is_disposable
 from .events import (
     ClaimAccepted,
     ClaimRefused,
@@ -45,7 +45,7 @@ class AgreementGate(SourceGate):
         self._loop = records.loop
         self._machine = records.machine
         self._were_read_since = were_read_since
-        self._compares = not records.directory.cluster_id.startswith(DISPOSABLE)
+        self._compares = not is_disposable(records.directory.cluster_id)
         self._token: FencingToken | None = None
         self.first_term = 0
         """The first leader's term that this process has seen. An activation since then shows a running cluster."""

@@ -9,7 +9,7 @@ from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
-from fencepost.outbox.state.codec import NEVER_NS, Command, Retention
+from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.resources.common.outcomes import again, failed
@@ -484,7 +484,7 @@ def test_command_that_is_being_read_back_is_never_reported_as_unapplied(shop, re
 
 
 def test_backup_that_ends_within_the_cancellation_of_a_row_blocks_no_lane(shop):
-    first_of_two_entries = Command("unwanted", "db", "credit", "ada", b"{}", NEVER_NS)
+    first_of_two_entries = Command("unwanted", "db", "credit", "ada", b"{}", ONLY_TO_CANCEL_NS)
     propose(shop.node("n1").loop, first_of_two_entries)
     shop.work()
     shop.recover(2)
