@@ -40,7 +40,7 @@ from ..outbox.state.codec import (
     Uncertain,
     decode,
 )
-from ..outbox.state.transitions import AttemptVerdict, Finding
+from ..outbox.state.transitions import AttemptVerdict, Ruling
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
@@ -145,7 +145,7 @@ def _outbox(data: bytes) -> dict[str, Any]:
             body["in_lane"] = [f"{resource}.{effect}" for resource, effect, _ in record.in_lane]
             body["on_end"] = {f"{resource}.{effect}": each._asdict() for resource, effect, each in rows}
         case Resolve():
-            finding, result = _name(Finding, record.finding), json_or_text(record.result)
+            finding, result = _name(Ruling, record.finding), json_or_text(record.result)
             body |= {"finding": finding, "attempt": record.attempt or None, "result": result}
     return {"type": _type_of(record), **body}
 

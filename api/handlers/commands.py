@@ -39,7 +39,7 @@ from ...outbox.state.operator_requests import may_be_discarded, would_keep_cance
 from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
-from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
+from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Ruling, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.node.calls import PendingCall, contained, require_leader, unknown
@@ -58,7 +58,7 @@ from ..method import serves
 from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
 
-_FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
+_FINDINGS = {"done": Ruling.DONE, "failed": Ruling.NOT_DONE}
 
 
 class Tenure(Protocol):
@@ -69,7 +69,7 @@ class Tenure(Protocol):
 
     def check_may_end(self, resource: str) -> None: ...
 
-    def hold(self, command: CommandRecord) -> None: ...
+    def prepare_to_cancel(self, command: CommandRecord) -> None: ...
 
     def retry_now(self, command: CommandRecord) -> bool: ...
 
@@ -144,7 +144,7 @@ class CommandCalls:
         call = self._call(request, reply, command, "cancelled")
         # From now on, an attempt of this command starts only after its dispatch entry has committed. So an attempt
         # that is dispatched after the cancel entry cannot start before the cancel is decided.
-        tenure.hold(command)
+        tenure.prepare_to_cancel(command)
         if command.state in AT_REST:
             self._amend(call, command, Cancel(command.operation_id, tenure.token, False, note), _cancel_kept)
             return
@@ -218,7 +218,7 @@ class CommandCalls:
                 self._propose(call, command, entry, "redriven")
             elif command.state is CommandState.DEAD and answer is not None and found is Found.APPLIED:
                 fact = (command.attempt, tenure.token, answer.result, "asked before it was redriven")
-                self._propose(call, command, Resolve(command.operation_id, Finding.DONE, *fact), "resolved")
+                self._propose(call, command, Resolve(command.operation_id, Ruling.DONE, *fact), "resolved")
             else:
                 call.fail(_redrive_unsafe(command))
 
@@ -246,16 +246,17 @@ class CommandCalls:
         result = request.result.encode() if isinstance(request.result, str) else request.result or b""
         if not isinstance(result, bytes):
             raise CommandInvalid("a result must be bytes or a string")
-        if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
+        if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Ruling.DONE):
             raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
-        if command.state is CommandState.DEAD and finding is not Finding.DONE:
+        if command.state is CommandState.DEAD and finding is not Ruling.DONE:
             if self._doubt_about(tenure, command) is Doubt.RESTORE:
                 discard = suggested("command discard", command.operation_id)
                 raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
             raise _wrong(command, "it counts as not applied already")
         entry = Resolve(command.operation_id, finding, 0, None, result, note)
         if result not in (b"", command.result) and (follow_up := failing_follow_up(self.machine, command)):
-            tenure.hold(follow_up)  # An attempt that is not in the log yet must not start with the old result.
+            # An attempt that is not in the log yet must not start with the old result.
+            tenure.prepare_to_cancel(follow_up)
             call = self._call(request, reply, command, "resolved")
             self._amend(call, command, entry, partial(_corrected, result, follow_up.operation_id))
             return

@@ -14,7 +14,7 @@ from typing import Any
 from ...api.scopes import GetScope
 from ...jepsen.cluster.local import node_command, read_log_lines, until
 from ...leases.state.token import ScopeToken
-from .proof import Finding
+from .proof import Assertion
 from .stage import Stage
 from .worker import SCHEMA, SCOPE, TTL_S
 
@@ -89,7 +89,7 @@ async def _queued(stage: Stage, name: str) -> None:
         await until(look, within_s=30, what=f"{name} waiting for the scope")
 
 
-def prove(stage: Stage) -> list[Finding]:
+def prove(stage: Stage) -> list[Assertion]:
     stage.narrator.say("All processes have stopped. The checks read only the database and the workers' logs.")
     with closing(sqlite3.connect(stage.folder / DATABASE_FILE)) as database:
         rows = database.execute("SELECT number, worker, token FROM invoices ORDER BY rowid").fetchall()
@@ -100,15 +100,15 @@ def prove(stage: Stage) -> list[Finding]:
     refused = any(line["token"] == late["token"] for line in _reports(stage.folder, FIRST, "refused"))
     stored = (late["number"], FIRST, late["token"]) in rows
     return [
-        Finding(
+        Assertion(
             f"{len(rows)} invoices are numbered without a gap or a duplicate",
             [f"number {each} was used {uses[each]} times" for each in range(1, max(uses) + 1) if uses[each] != 1],
         ),
-        Finding(
+        Assertion(
             f"{FIRST}'s late write of invoice {late['number']} under {late['token']} arrived and was refused",
             ["it is in the database"] if stored else [] if refused else ["not shown: no refusal was logged"],
         ),
-        Finding(
+        Assertion(
             f"no lower token was accepted after a higher one: {shares}",
             [f"{after} was accepted after {before}" for before, after in pairwise(tokens) if after < before],
         ),

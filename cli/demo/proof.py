@@ -16,7 +16,7 @@ from .evidence import Evidence, replay
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class Assertion:
     """A statement about the run, which holds if there are no ``problems``."""
 
     claim: str
@@ -27,7 +27,7 @@ class Finding:
         return not self.problems
 
 
-def prove(evidence: Evidence) -> list[Finding]:
+def prove(evidence: Evidence) -> list[Assertion]:
     """Check everything that the scenario promises."""
     entries, disagreements = committed_entries(evidence.logs)
     machine = replay(entries)
@@ -36,7 +36,7 @@ def prove(evidence: Evidence) -> list[Finding]:
         *(EXPECTATIONS[row["kind"]](evidence, machine, row) for row in evidence.expectations),
         _tokens(evidence),
         _log_and_ledger(evidence, machine),
-        Finding(f"the {len(evidence.logs)} logs agree on all {len(entries)} committed entries", disagreements),
+        Assertion(f"the {len(evidence.logs)} logs agree on all {len(entries)} committed entries", disagreements),
         _money(evidence),
         _stopped(evidence),
     ]
@@ -49,7 +49,7 @@ def money(cents: int) -> str:
 # -- always -----------------------------------------------------------------------------------------
 
 
-def _exactly_once(evidence: Evidence) -> Finding:
+def _exactly_once(evidence: Evidence) -> Assertion:
     """Check that each payment was applied once. This reads the application's own table, not fencepost's records."""
     counts = Counter(entry.operation_id for entry in evidence.entries)
     by_id = {entry.operation_id: entry for entry in evidence.entries}
@@ -66,16 +66,16 @@ def _exactly_once(evidence: Evidence) -> Finding:
             problems.append(f"{payment.operation_id}: its client received {answer}")
     problems += [f"{payment!r} is in the ledger but was never submitted" for payment in counts]
     number = len(evidence.submitted)
-    return Finding(f"{number} payments submitted, and each took effect exactly once (guarantee: fenced)", problems)
+    return Assertion(f"{number} payments submitted, and each took effect exactly once (guarantee: fenced)", problems)
 
 
-def _tokens(evidence: Evidence) -> Finding:
+def _tokens(evidence: Evidence) -> Assertion:
     counts = Counter(operation.token for operation in evidence.ledger.operations)
     shares = ", ".join(f"{count} under {token}" for token, count in sorted(counts.items()))
-    return Finding(f"no lower token was accepted after a higher one: {shares}", check_ledger(evidence.ledger))
+    return Assertion(f"no lower token was accepted after a higher one: {shares}", check_ledger(evidence.ledger))
 
 
-def _log_and_ledger(evidence: Evidence, machine: OutboxMachine) -> Finding:
+def _log_and_ledger(evidence: Evidence, machine: OutboxMachine) -> Assertion:
     problems = [
         f"{name} is {command.state.value} in the log: {command.error or 'without a reason'}"
         for name, command in machine.commands.items()
@@ -83,10 +83,10 @@ def _log_and_ledger(evidence: Evidence, machine: OutboxMachine) -> Finding:
     ]
     problems += audit(machine.commands, evidence.ledger, (entry.operation_id for entry in evidence.entries))
     number = len(machine.commands)
-    return Finding(f"log and ledger agree: {number} commands committed, the same {number} accepted", problems)
+    return Assertion(f"log and ledger agree: {number} commands committed, the same {number} accepted", problems)
 
 
-def _money(evidence: Evidence) -> Finding:
+def _money(evidence: Evidence) -> Assertion:
     wanted: Counter[str] = Counter()
     found: Counter[str] = Counter()
     for payment in evidence.submitted:
@@ -98,19 +98,19 @@ def _money(evidence: Evidence) -> Finding:
         for account in sorted(wanted | found)
         if wanted[account] != found[account]
     ]
-    return Finding(f"every account is right to the cent: {money(wanted.total())} in all", problems)
+    return Assertion(f"every account is right to the cent: {money(wanted.total())} in all", problems)
 
 
-def _stopped(evidence: Evidence) -> Finding:
+def _stopped(evidence: Evidence) -> Assertion:
     codes = evidence.exit_codes
     problems = [f"{node} exited with {code}" for node, code in codes if code != 0]
-    return Finding(f"{len(codes)} graceful shutdowns, each with exit code 0", problems)
+    return Assertion(f"{len(codes)} graceful shutdowns, each with exit code 0", problems)
 
 
 # -- per scenario -----------------------------------------------------------------------------------
 
 
-def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
+def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Assertion:
     """Check that the frozen leader really attempted its write after it woke, and that the write was refused."""
     name, node = row["operation_id"], row["node"]
     operation = machine.commands.get(name)
@@ -136,7 +136,7 @@ def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
         if not _logged_refusal(evidence, node, refusal.token):
             problems.append(f"{node} never logged that {refusal.token} was refused")
     seen = f" ({refused[0].token}, and the fence was at {refused[0].stored})" if refused else ""
-    return Finding(f"{node}'s late write of {name} arrived and was refused{seen}", problems)
+    return Assertion(f"{node}'s late write of {name} arrived and was refused{seen}", problems)
 
 
 def _logged_refusal(evidence: Evidence, node: str, token: FencingToken) -> bool:
@@ -146,7 +146,7 @@ def _logged_refusal(evidence: Evidence, node: str, token: FencingToken) -> bool:
     )
 
 
-def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
+def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Assertion:
     """Check that the next leader retried a payment whose first attempt was applied but had no committed outcome."""
     name = row["operation_id"]
     operation = machine.commands.get(name)
@@ -160,10 +160,10 @@ def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
             "no later leader tried it again"
         )
     seen = f" (done under {accepted.token}, tried again under {operation.token})" if operation and accepted else ""
-    return Finding(f"{name} was retried and recognised as a duplicate{seen}", problems)
+    return Assertion(f"{name} was retried and recognised as a duplicate{seen}", problems)
 
 
-def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
+def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Assertion:
     """Check that the next leader executed a payment which the killed leader had not yet applied."""
     name = row["operation_id"]
     operation = machine.commands.get(name)
@@ -172,10 +172,10 @@ def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]
     problems = []
     if accepted is None or attempts < 2:
         problems.append(f"not shown: {name} has {attempts} attempt(s) in the log, and should have had a second one")
-    return Finding(f"{name} was interrupted by a crash and executed by a later leader (attempt {attempts})", problems)
+    return Assertion(f"{name} was interrupted by a crash and executed by a later leader (attempt {attempts})", problems)
 
 
-EXPECTATIONS: dict[str, Callable[[Evidence, OutboxMachine, dict[str, str]], Finding]] = {
+EXPECTATIONS: dict[str, Callable[[Evidence, OutboxMachine, dict[str, str]], Assertion]] = {
     "late-write": _late_write,
     "recognised": _recognised,
     "tried-again": _tried_again,

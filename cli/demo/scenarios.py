@@ -13,7 +13,7 @@ from ..output import token_text
 from . import paused_holder
 from .evidence import Evidence
 from .payments import LEDGER_FILE, RESOURCE, THINK_S, Payment
-from .proof import Finding, prove
+from .proof import Assertion, prove
 from .stage import Stage
 
 WARM_UP = 40
@@ -168,7 +168,7 @@ async def rolling(stage: Stage) -> None:
     await stage.finish()
 
 
-def _prove_payments(stage: Stage) -> list[Finding]:
+def _prove_payments(stage: Stage) -> list[Assertion]:
     stage.narrator.say(
         "All nodes have stopped. The checks read only the ledger, the Raft logs and the client's journal."
     )
@@ -180,7 +180,7 @@ class Scenario(NamedTuple):
     title: str
     verdict: str
     promise: str = "each payment took effect exactly once (guarantee: fenced)"
-    prove: Callable[[Stage], list[Finding]] = _prove_payments
+    prove: Callable[[Stage], list[Assertion]] = _prove_payments
     query: tuple[str, str] = (f"{LEDGER_FILE} 'SELECT * FROM fencepost_refusals'", "what the ledger refused")
     view: str = ""
     """The part of the status page that ``--open`` shows for this scenario, as a URL fragment."""

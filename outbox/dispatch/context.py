@@ -61,8 +61,8 @@ class EffectsContext:
     late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
     gate: SourceGate = field(default_factory=SourceGate)
-    held: Cause | None = None
-    """The gate's hold that is in force in this term."""
+    gate_closed: Cause | None = None
+    """Why the gate is closed in this term; None if it is open."""
     step_down_reasons: dict[str, str] = field(default_factory=dict)
     """By resource: why another node should lead. The leader drains, and steps down if a reason is still here."""
     running_apart: Batch | None = None

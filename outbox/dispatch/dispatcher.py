@@ -98,7 +98,7 @@ class Dispatcher:
             one_per_lane=capabilities(resource).one_per_lane,
         )
         self.restored: RestoredLanes | None = None
-        self._held: set[str] = set()
+        self._cancelling: set[str] = set()
         """The ids of commands that are being cancelled.
 
         Such a command is executed only after its dispatch entry is applied, so that an earlier cancel entry can stop
@@ -160,11 +160,11 @@ class Dispatcher:
 
     def take_over(self, previous: Dispatcher) -> None:
         """After a reload, keep what the previous dispatcher has learned about the target, but not its queue."""
-        self._held, self.health = previous._held, previous.health
+        self._cancelling, self.health = previous._cancelling, previous.health
         self.rate, self.breakers = previous.rate, previous.breakers
         self.rate.reconfigure(self._dispatch_policy)
         self.breakers.policy = self._policy
-        self.breakers.probe_soon(end_holds=False)  # The reload may have fixed a failure, but not a ``Retry-After``.
+        self.breakers.probe_soon(end_deferrals=False)  # The reload may have fixed a failure, but not a ``Retry-After``.
 
     def resume(self) -> None:
         self._suspended = False
@@ -184,7 +184,7 @@ class Dispatcher:
         # Propose collected outcomes first: the log must have a command's outcome before the next dispatch in its lane.
         self._outcomes.flush()
         queue = self.queue
-        if queue.is_empty or self._suspended or self.paused or self._managed.outgoing or self._context.held:
+        if queue.is_empty or self._suspended or self.paused or self._managed.outgoing or self._context.gate_closed:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now, self._context.gate.cleared_ns)
@@ -236,7 +236,7 @@ class Dispatcher:
     def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
         if self._awaits_cancel(commands):
             return False
-        if self._held and any(each.operation_id in self._held for each in commands):
+        if self._cancelling and any(each.operation_id in self._cancelling for each in commands):
             return False
         # A command that may kill this process must have its attempt on record, or it would never run out of attempts.
         return commands[0] not in self.queue.apart and not any(map(_WAITS, commands))
@@ -471,13 +471,13 @@ class Dispatcher:
             self._forget((command,))
         self.queue.changed(command)
 
-    def hold(self, operation_id: str) -> None:
-        """Prepare to cancel the command: from now on it is executed only after its dispatch entry has committed."""
-        self._held.add(operation_id)
+    def prepare_to_cancel(self, operation_id: str) -> None:
+        """From now on, the command is executed only after its dispatch entry has committed."""
+        self._cancelling.add(operation_id)
 
     def between_attempts(self, command: CommandRecord, then: Callable[[], None]) -> None:
-        """Hold the command, and call ``then`` as soon as none of its attempts lacks an applied outcome."""
-        self.hold(command.operation_id)
+        """Prepare to cancel the command, and call ``then`` once none of its attempts lacks an applied outcome."""
+        self.prepare_to_cancel(command.operation_id)
         for batch in self._batches:
             if command in batch.commands:
                 batch.afterwards.append(partial(self.between_attempts, command, then))
@@ -513,7 +513,7 @@ class Dispatcher:
             gate = self._context.gate
             waits = (
                 self.paused
-                or self._context.held
+                or self._context.gate_closed
                 or self._awaits_cancel(batch.commands)
                 or (gate.withholds and any(map(gate.why_withheld, batch.commands)))
             )
@@ -529,13 +529,13 @@ class Dispatcher:
         self._remove(batch)
         for callback in batch.afterwards:
             callback()
-        if self._held or self._context.unanswered:
+        if self._cancelling or self._context.unanswered:
             self._forget([command for command in batch.commands if command.state in TERMINAL])
         self.queue.release(batch.commands, lanes_released=batch.released)
 
     def _forget(self, ended: Sequence[CommandRecord]) -> None:
         for command in ended:
-            self._held.discard(command.operation_id)
+            self._cancelling.discard(command.operation_id)
             if command.state is CommandState.SUCCEEDED or not command.maybe_applied:
                 self._context.unanswered.pop(command.index, None)
 

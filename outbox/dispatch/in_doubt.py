@@ -14,7 +14,7 @@ from ..resource import QUERY_FAILED, Answered, Found, QueryableResource, is_quer
 from ..state.codec import Resolve
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
-from ..state.transitions import Finding
+from ..state.transitions import Ruling
 from ..state.uncertainty import predates_guarantee
 from .authority import Authority
 from .calls.batch import attempt_of, checked_answer, text_of
@@ -137,7 +137,7 @@ class InDoubtResolver:
             timer.cancel()
         finding = None if answer is None or command.state is not _IN_DOUBT else self._finding(command, answer)
         if answer is not None and finding is not None:
-            note = PASSED if command.error == PASSED and finding is Finding.NOT_DONE else "asked by its leader"
+            note = PASSED if command.error == PASSED and finding is Ruling.NOT_DONE else "asked by its leader"
             entry = Resolve(command.operation_id, finding, attempt, self._authority.token, answer.result, note)
             propose(self._context.node_loop, entry)
         elif answer is None:
@@ -151,12 +151,12 @@ class InDoubtResolver:
         self._repeats.pop(command.index, None)
         self.consider((command,))
 
-    def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
+    def _finding(self, command: CommandRecord, answer: Answered) -> Ruling | None:
         if answer.found is not Found.NOT_APPLIED:
-            return Finding.DONE if answer.found is Found.APPLIED else None
+            return Ruling.DONE if answer.found is Found.APPLIED else None
         policy = self._managed.definition.retry.of(command.effect)
         if command.lost_attempts >= policy.lost_max:
-            return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
+            return Ruling.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
         # Lost calls have used up its attempts, perhaps because it crashes its workers.
         exhausted = command.index in self._context.unanswered and policy.exhausted(command, 0, 0)
-        return Finding.NOT_DONE if (exhausted or command.error == PASSED) and not command.cancel_ns else Finding.ABSENT
+        return Ruling.NOT_DONE if (exhausted or command.error == PASSED) and not command.cancel_ns else Ruling.ABSENT

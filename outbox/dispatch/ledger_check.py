@@ -58,7 +58,7 @@ class LedgerCheck:
         self._steps: _Steps[None] | None = None
         self._required = False
         """Whether a check has yet to come to its end."""
-        self._holding = False
+        self._blocking = False
         self._answered_ns = 0
         """When the ledger answered the latest check. Reset to 0 once all sources have been read after that time."""
         self._error: BaseException | None = None
@@ -77,7 +77,7 @@ class LedgerCheck:
 
     def require(self) -> None:
         """Begin a new check. The answers to an earlier one may be from before the database went back."""
-        self._required = self._holding = True
+        self._required = self._blocking = True
         self._steps, self._error, self._next_ns = None, None, 0
 
     def succeeded(self) -> None:
@@ -85,7 +85,7 @@ class LedgerCheck:
 
     def may_start(self) -> bool:
         """Asked when a command is ready. A failed check is reported as an outage only if it holds up a command."""
-        if not (self._holding or self._answered_ns) or not self._is_possible:
+        if not (self._blocking or self._answered_ns) or not self._is_possible:
             return True
         if error := self._error:
             self._error = None
@@ -146,11 +146,11 @@ class LedgerCheck:
             if is_first:
                 self._answered_ns, is_first = self._context.node_loop.cluster_time_ns(), False
             # The successes of a quiet resource may lie deep in the archive. Its commands do not wait for that search.
-            self._holding = has_lost
+            self._blocking = has_lost
             yield from self._record(LossStatus.OPEN, lost)
             if whole >= PAGE and page and page[-1].finished_ns < back_to_ns:
                 break
-        self._sample, self._required, self._holding = sample, False, False
+        self._sample, self._required, self._blocking = sample, False, False
 
     def _end_returned(self) -> _Steps[None]:
         """End the losses whose effects are back, because the right database is."""

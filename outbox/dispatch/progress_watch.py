@@ -1,4 +1,4 @@
-"""Feeds applied entries to each resource's :class:`Progress`, and searches its commands without stalling the loop."""
+"""Feeds applied entries to each :class:`ResourceProgress`, and searches its commands without stalling the loop."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ...raft.core.entry import Snapshot
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..health.facts import Waiting
-from ..health.progress import ENDINGS_KEPT, Progress, WaitSearch
+from ..health.progress import ENDINGS_KEPT, ResourceProgress, WaitSearch
 from ..state.changes import Changes
 from ..state.follow_ups import find_command
 from ..state.machine import OutboxMachine
@@ -34,7 +34,7 @@ class ProgressWatch(LoopObserver):
         self._machine = machine
         self._effects = effects
         self._stall_after_ns = stall_after_ns
-        self._progress: defaultdict[str, Progress] = defaultdict(lambda: Progress(stall_after_ns))
+        self._progress: defaultdict[str, ResourceProgress] = defaultdict(lambda: ResourceProgress(stall_after_ns))
         self._snapshot_ns = loop.raft.snapshot.last_time_ns if loop.raft.snapshot else 0
         self._found: dict[str, WaitSearch] = {}
         self._search: Scan | None = None

@@ -154,7 +154,7 @@ class ResourceSession:
     def block(self, reason: str, remedy: str) -> None:
         self.blocked, self.last_error = (
             True,
-            f"{reason}; {remedy}" if self._context.held else f"{reason}; run:  {remedy}",
+            f"{reason}; {remedy}" if self._context.gate_closed else f"{reason}; run:  {remedy}",
         )
         self.dispatcher.health.note_error(reason, remedy, self._context.node_loop.cluster_time_ns())
         self._reloaded = False
@@ -241,7 +241,9 @@ class ResourceSession:
             overdue_call=self.resource._overdue_call() if isinstance(self.resource, Capabilities) else "",
             unread_source=context.gate.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
-            restored_lane=self.dispatcher.restored.held_since(now_ns - LATELY_NS) if self.dispatcher.restored else "",
+            restored_lane=self.dispatcher.restored.waiting_since(now_ns - LATELY_NS)
+            if self.dispatcher.restored
+            else "",
             withheld=queue.oldest_withheld(now_ns),
             obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
         )
@@ -277,13 +279,13 @@ class ResourceSession:
         name, breakers = f"resource {self.name!r}", self.dispatcher.breakers
         ready_ns = self._ready_at_ns(command, now_ns)
         until = in_words(ready_ns - now_ns)
-        if self.dispatcher.restored and self.dispatcher.restored.holds(command.lane):
+        if self.dispatcher.restored and self.dispatcher.restored.is_waiting(command.lane):
             return f"{name} is being asked how far lane {command.lane!r} had got before the restore"
         if ahead := self.dispatcher.queue.behind(command):
             return f"it is behind {ahead} in lane {command.lane!r}"
         if command.next_try_ns > ready_ns:
             return f"its last attempt did not succeed; the next is in {in_words(command.next_try_ns - now_ns)}"
-        if breakers.is_held(command.effect, now_ns):
+        if breakers.is_deferred(command.effect, now_ns):
             return f"{name} has asked for a pause, which ends in {until}"
         if breakers.ready_at_ns(command, now_ns):
             return f"every call of {command.effect!r} fails, so it gets one command at a time; the next in {until}"
@@ -299,7 +301,7 @@ class ResourceSession:
         self._on_success()
 
     def claim(self) -> None:
-        if self.claiming or self.blocked or self._context.held or self._authority.revoked:
+        if self.claiming or self.blocked or self._context.gate_closed or self._authority.revoked:
             return
         if self.retry is not None:
             self.retry.cancel()

@@ -30,7 +30,7 @@ _position = attrgetter("lane_position")
 
 @dataclass(slots=True)
 class _Lane:
-    held: list[CommandRecord]
+    taken: list[CommandRecord]
     """The commands that were taken from the queue. The lane stays busy until they are released."""
     unasked: list[CommandRecord]
     since_ns: int
@@ -53,7 +53,7 @@ class RestoredLanes:
         self._loop, self._queue, self._resolver = context.node_loop, queue, resolver
         self._start = incarnation_start(context.machine, *token, self._loop.cluster_time_ns())
         self._seen: set[str] = set()
-        self._held: dict[str, _Lane] = {}
+        self._waiting: dict[str, _Lane] = {}
         self._settled = defaultdict[str, list[CommandRecord]](list)
         """Recent successes by lane. A query may have settled a cancelled or expired command ahead of its turn."""
         for each in context.machine.ended:
@@ -64,27 +64,27 @@ class RestoredLanes:
         self.passed: set[int] = set()
         """The lane positions of the passed commands. A redrive gives a command a new position."""
 
-    def holds(self, lane: str) -> bool:
-        return lane in self._held
+    def is_waiting(self, lane: str) -> bool:
+        return lane in self._waiting
 
-    def held_since(self, time_ns: int) -> str:
-        """A lane that has been held since this time or longer; empty if there is none."""
-        name = next(iter(self._held), "")
-        return name if name and self._held[name].since_ns <= time_ns else ""
+    def waiting_since(self, time_ns: int) -> str:
+        """A lane that has waited for queries since this time or longer; empty if there is none."""
+        name = next(iter(self._waiting), "")
+        return name if name and self._waiting[name].since_ns <= time_ns else ""
 
     def admit(self, commands: list[CommandRecord]) -> list[CommandRecord]:
-        """Of the commands that were taken from the queue, return those that may start, and hold the others."""
+        """Of the commands that were taken from the queue, return those that may start, and keep the others."""
         for name in [each.lane for each in commands if each.lane and self._is_inherited(each)]:
             if name not in self._seen:
-                held = [each for each in commands if each.lane == name]
-                settled = [each for each in self._settled.pop(name, ()) if _position(each) > _position(held[0])]
-                inherited = filter(self._is_inherited, (*held, *self._queue.waiting_in(name), *settled))
-                lane = _Lane(held, sorted(inherited, key=_position), self._loop.cluster_time_ns())
+                taken = [each for each in commands if each.lane == name]
+                settled = [each for each in self._settled.pop(name, ()) if _position(each) > _position(taken[0])]
+                inherited = filter(self._is_inherited, (*taken, *self._queue.waiting_in(name), *settled))
+                lane = _Lane(taken, sorted(inherited, key=_position), self._loop.cluster_time_ns())
                 self._seen.add(name)
                 if len(lane.unasked) > 1:
-                    self._held[name] = lane
+                    self._waiting[name] = lane
                     self._to_ask.append(lane)
-        return [each for each in commands if not self.holds(each.lane)]
+        return [each for each in commands if not self.is_waiting(each.lane)]
 
     def _is_inherited(self, command: CommandRecord) -> bool:
         """Whether the command was due before the restore. One from a source's kept rows has only its mark to show."""
@@ -117,5 +117,5 @@ class RestoredLanes:
         if len(lane.unasked) > (0 if lane.has_moved_on else 1):
             self._to_ask.append(lane)
         else:
-            del self._held[command.lane]
-            self._queue.release(lane.held)
+            del self._waiting[command.lane]
+            self._queue.release(lane.taken)

@@ -13,7 +13,7 @@ from ..status import Cause
 from .authority import Authority
 
 MOMENTARY = Cause("", "")
-"""A hold that ends by itself when a comparison does, and is not reported."""
+"""Closes the gate only until a comparison has ended, and is not reported."""
 
 
 class SourceGate:
@@ -26,9 +26,9 @@ class SourceGate:
     checks_ledgers = False
     """Whether a success that is missing in a ledger proves that its effect is lost."""
     withholds = False
-    """Whether :meth:`why_withheld` may give a reason for any command. :meth:`hold` updates both flags."""
+    """Whether :meth:`why_withheld` may give a reason for any command. :meth:`why_closed` updates both flags."""
 
-    def hold(self, token: FencingToken) -> Cause | None:
+    def why_closed(self, token: FencingToken) -> Cause | None:
         """Why the leader with this token must not use any resource, or end commands at their deadlines."""
         return None
 
@@ -66,7 +66,7 @@ class Leadership(Protocol):
 
     def check_may_end(self, resource: str) -> None: ...
 
-    def hold(self, command: CommandRecord) -> None: ...
+    def prepare_to_cancel(self, command: CommandRecord) -> None: ...
 
     def mark_unrecorded(self, commands: list[CommandRecord]) -> None: ...
 

@@ -55,7 +55,7 @@ class Tenure:
         """Whether this node has applied everything that earlier leaders committed."""
         self._context = context
         context.unanswered.clear()
-        context.held = None
+        context.gate_closed = None
         context.running_apart = None
         self._stages = stages
         self._term_start_index = context.node_loop.term_start_index()
@@ -144,10 +144,10 @@ class Tenure:
         self._follow_gate(first=True)
 
     def _follow_gate(self, *, first: bool = False) -> None:
-        """Claim the resources, unless the gate holds them back."""
-        held = self._context.gate.hold(self.token)
-        if first or held != self._context.held:
-            self._context.held = held
+        """Claim the resources, unless the gate is closed."""
+        closed = self._context.gate.why_closed(self.token)
+        if first or closed != self._context.gate_closed:
+            self._context.gate_closed = closed
             self._block_or_unblock()
             for session in self._sessions.values():
                 session.claim()
@@ -191,11 +191,11 @@ class Tenure:
         self._block_or_unblock()
 
     def _block_or_unblock(self) -> None:
-        held = self._context.held
+        closed = self._context.gate_closed
         for name, session in self._sessions.items():
-            if held and held is not MOMENTARY:
-                if not (session.blocked and session.last_error.startswith(held.message)):
-                    session.block(held.message, held.remedy)
+            if closed and closed is not MOMENTARY:
+                if not (session.blocked and session.last_error.startswith(closed.message)):
+                    session.block(closed.message, closed.remedy)
             elif name in self._follow_ups.blocked and not session.blocked:
                 session.block(f"it {self._follow_ups.blocked[name]}", UPGRADE)
             elif session.blocked and name not in self._follow_ups.blocked:
@@ -255,13 +255,13 @@ class Tenure:
                 next_step=UPGRADE,
             )
 
-    def hold(self, command: CommandRecord) -> None:
-        """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
+    def prepare_to_cancel(self, command: CommandRecord) -> None:
+        """Call this before proposing an entry that cancels or changes the command. See the dispatcher's method."""
         if self._unrecorded is not None:
             self._unrecorded.before_cancel(command)
         session = self._sessions.get(command.resource)
         if session is not None:
-            session.dispatcher.hold(command.operation_id)
+            session.dispatcher.prepare_to_cancel(command.operation_id)
 
     def retry_now(self, command: CommandRecord) -> bool:
         """Make a due command the next probe of its effect. Returns whether the effect's breaker was holding it."""
@@ -332,7 +332,7 @@ class Tenure:
         if self.recovered and self._sessions:  # A node without resources does not propose a retention.
             self._deadlines.settle(self._context.retention)
         now_ns, cleared_ns = self._context.node_loop.cluster_time_ns(), self._context.gate.cleared_ns
-        expires = self.recovered and not self._context.held
+        expires = self.recovered and not self._context.gate_closed
         earliest = self._deadlines.pump(now_ns, cleared_ns, self._follow_ups.blocked) if expires else 0
         for session in self._sessions.values():
             wake_ns = session.pump(now_ns)

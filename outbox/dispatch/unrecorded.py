@@ -56,7 +56,7 @@ class UnrecordedAttempts:
         self._context = context
         self._token = token
         self._released = released
-        self._held: dict[int, CommandRecord] = {}
+        self._unmarkable: dict[int, CommandRecord] = {}
         """The commands that can be marked as possibly applied only once the cluster has feature level 3, by index."""
         self._start = incarnation_start(context.machine, *token, self._now_ns())
         self._reached_ns = 0
@@ -84,7 +84,7 @@ class UnrecordedAttempts:
         for resource, commands in marked.items():
             _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=commands)
         for part in in_slices(chain(*map(dict.values, machine.dead.values())) if start.term else ()):
-            self._held |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
+            self._unmarkable |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
             self.pump()
             yield len(part)
 
@@ -144,11 +144,11 @@ class UnrecordedAttempts:
         return 0 < command.deadline_ns <= start_ns or any(0 < each < age_ns for each in horizons)
 
     def pump(self) -> None:
-        if self._held and self._context.machine.level >= UNCERTAIN_LEVEL:
-            held, self._held = self._held, {}
-            for resource in dict.fromkeys(each.resource for each in held.values()):
+        if self._unmarkable and self._context.machine.level >= UNCERTAIN_LEVEL:
+            waiting, self._unmarkable = self._unmarkable, {}
+            for resource in dict.fromkeys(each.resource for each in waiting.values()):
                 self._mark(
-                    [each for each in held.values() if each.resource == resource and self._start.inherited(each)]
+                    [each for each in waiting.values() if each.resource == resource and self._start.inherited(each)]
                 )
 
     def before_cancel(self, command: CommandRecord) -> None:
@@ -196,10 +196,10 @@ class UnrecordedAttempts:
         return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]
 
     def _marked(self, commands: list[CommandRecord]) -> None:
-        held = {each.index: each for each in commands if self._start.inherited(each)}
-        self._released([each for each in commands if each.index not in held])
-        if held:
-            self._held |= held
+        waiting = {each.index: each for each in commands if self._start.inherited(each)}
+        self._released([each for each in commands if each.index not in waiting])
+        if waiting:
+            self._unmarkable |= waiting
             _LOG.error(
-                "commands_wait_for_upgrade", resource=commands[0].resource, commands=len(held), next_step=_UPGRADE
+                "commands_wait_for_upgrade", resource=commands[0].resource, commands=len(waiting), next_step=_UPGRADE
             )

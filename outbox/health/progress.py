@@ -35,7 +35,7 @@ RATE_RESTARTS = 3
 """Each new leader starts the rate limit's interval again. This is excused so often, or restarts could hide any wait."""
 
 
-class Progress:
+class ResourceProgress:
     """When the commands of one resource have ended."""
 
     def __init__(self, stall_after_ns: int) -> None:
@@ -104,7 +104,7 @@ class Progress:
 class WaitSearch:
     """Finds the command that has not advanced for longest, among those that :meth:`visit` gets in lane order."""
 
-    progress: Progress
+    progress: ResourceProgress
     runs: Mapping[int, Run]
     term: int
     resumed_ns: int

@@ -205,7 +205,7 @@ class Resolve(NamedTuple):
 
     operation_id: str
     finding: int
-    """A :class:`~.transitions.Finding`."""
+    """A :class:`~.transitions.Ruling`."""
     attempt: int
     """The number of the attempt that the query was about; 0 for an operator's decision, which covers all attempts."""
     token: FencingToken | None

@@ -17,13 +17,13 @@ from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
 from .revival import amend, dismiss, may_be_revived, revive
 from .state import OutboxState
-from .transitions import TRANSITIONS, Finding, Trigger
+from .transitions import TRANSITIONS, Ruling, Trigger
 from .uncertainty import may_have_been_applied
 
 _COMMITTED = CommandState.COMMITTED
 _IN_DOUBT = CommandState.IN_DOUBT
 _DEAD = CommandState.DEAD
-_FINDINGS = frozenset(int(finding) for finding in Finding)
+_FINDINGS = frozenset(int(finding) for finding in Ruling)
 
 
 def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[CommandRecord]:
@@ -139,22 +139,22 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     if resolve.finding not in _FINDINGS:
         raise unknown_entry(f"resolution at index {entry.index} with finding {resolve.finding}")
     command = state.commands.get(resolve.operation_id)
-    if command is not None and resolve.token is None and resolve.finding == Finding.DONE and resolve.result:
+    if command is not None and resolve.token is None and resolve.finding == Ruling.DONE and resolve.result:
         correct_result(state, entry, command, resolve)
-    mistaken = command is not None and command.state is _DEAD and resolve.finding == Finding.DONE
+    mistaken = command is not None and command.state is _DEAD and resolve.finding == Ruling.DONE
     if command is None or (command.state is not _IN_DOUBT and not mistaken):
         return []
     if resolve.token is not None and not (
         is_current(state, entry, command.resource, resolve.token) and resolve.attempt == command.attempt
     ):
         return []  # The query's answer is stale: it is from an earlier term, or about an earlier attempt.
-    finding = Finding(resolve.finding)
+    finding = Ruling(resolve.finding)
     who = "resolved as" if resolve.token is None else "its resource says"
-    word = "done" if finding is Finding.DONE else "failed" if resolve.token is None else "not applied"
+    word = "done" if finding is Ruling.DONE else "failed" if resolve.token is None else "not applied"
     note = f"{who} {word}: {resolve.note}".rstrip(": ")
     begin_change(state, command)
     command.maybe_applied = False
-    trigger = {Finding.DONE: Trigger.SUCCESS, Finding.NOT_DONE: Trigger.GIVE_UP}.get(finding, Trigger.ABSENT)
+    trigger = {Ruling.DONE: Trigger.SUCCESS, Ruling.NOT_DONE: Trigger.GIVE_UP}.get(finding, Trigger.ABSENT)
     if trigger is Trigger.ABSENT and command.cancel_ns:
         trigger = Trigger.DROP
     elif trigger is Trigger.ABSENT and 0 < command.deadline_ns <= entry.time_ns:

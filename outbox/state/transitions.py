@@ -47,7 +47,7 @@ class AttemptVerdict(IntEnum):
     """Like FAILED, and the rejection covers the earlier attempts too. Needs feature level 4."""
 
 
-class Finding(IntEnum):
+class Ruling(IntEnum):
     """The resolution of a command in doubt. Stored in the log: numbers are never reused."""
 
     DONE = 0

@@ -205,7 +205,7 @@ class Cancellations:
             if command.state not in unaffected or would_keep_cancel(self._machine, command):
                 with suppress(LevelTooLow):  # The command cannot start either, and a later sweep tries again.
                     self._tenure.check_may_end(command.resource)
-                    self._tenure.hold(command)
+                    self._tenure.prepare_to_cancel(command)
                     cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], also_in_doubt))
         return cancels
 

@@ -28,7 +28,7 @@ from .agreement.store import CounterpartStore
 from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
 from .kept import KeptRows
-from .relay import Progress, Relay
+from .relay import Relay, RelayProgress
 from .restoration import Restoration
 from .submitter import BatchSubmitter
 from .table import Owner, Table, qualified
@@ -232,7 +232,7 @@ class SourceCoordinator(LoopObserver):
 
     def _status(self, name: str, source: Source) -> SourceStatus:
         relay, health = self._running.get(name, (None, None))
-        progress = relay.progress if relay else Progress("follower" if self._effects.token is None else "waiting")
+        progress = relay.progress if relay else RelayProgress("follower" if self._effects.token is None else "waiting")
         survey = progress.survey
         return SourceStatus(
             kind=source.kind,

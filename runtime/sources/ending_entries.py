@@ -22,7 +22,7 @@ from ...outbox.state.codec import (
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.record import FINAL, CommandRecord
-from ...outbox.state.transitions import AttemptVerdict, Finding
+from ...outbox.state.transitions import AttemptVerdict, Ruling
 from .endings import Ending
 
 _BEFORE = "before the restore"
@@ -42,7 +42,7 @@ def concerns(ending: Ending, command: CommandRecord, *, read_back: bool) -> bool
 def cancel_unapplied(command: CommandRecord, token: FencingToken, note: str, why: str) -> list[OutboxEntry]:
     """Cancel a command that is known not to have been applied. The second entry is for a command in doubt."""
     name = command.operation_id
-    return [Cancel(name, token, True, note, True), Resolve(name, Finding.ABSENT, command.attempt, token, b"", why)]
+    return [Cancel(name, token, True, note, True), Resolve(name, Ruling.ABSENT, command.attempt, token, b"", why)]
 
 
 def abandon(ending: Ending, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
@@ -69,7 +69,7 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
     entries: list[OutboxEntry] = [mark]
     is_refusal = state is CommandState.FAILED and not ending.discarded
     if command.state is CommandState.IN_DOUBT and is_refusal and not command.cancel_ns:
-        entries.insert(0, Resolve(name, Finding.ABSENT, command.attempt, token, b"", ending.error))
+        entries.insert(0, Resolve(name, Ruling.ABSENT, command.attempt, token, b"", ending.error))
     # An outcome needs a dispatched command, so an attempt is recorded that is never executed.
     attempt = DispatchRow(command.index, command.attempt + 1)
     row = OutcomeRow(*attempt, AttemptVerdict.REJECTED if is_refusal else AttemptVerdict.DEAD, b"", ending.error, 0)
@@ -77,5 +77,5 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
     # A command that is overdue, or was running in the backup, cannot be dispatched. It is put in doubt and resolved.
     if command.state is CommandState.DISPATCHED:
         entries.append(Cancel(name, token, False, f"it had ended {_BEFORE}"))
-    entries += mark._replace(in_doubt=True), Resolve(name, Finding.NOT_DONE, 0, None, b"", ending.error)
+    entries += mark._replace(in_doubt=True), Resolve(name, Ruling.NOT_DONE, 0, None, b"", ending.error)
     return [*entries, Discard(name, _BEFORE) if state is CommandState.FAILED else mark]

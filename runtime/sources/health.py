@@ -7,7 +7,7 @@ from ...outbox.dispatch.health import HealthTracker
 from ...outbox.health.facts import Hold, SourceFacts
 from ...outbox.status import Cause, Health
 from .agreement.exchange import Exchange
-from .relay import Progress
+from .relay import RelayProgress
 from .table import Survey
 
 FIRST_ROW_NS = 5 * SECOND
@@ -19,7 +19,7 @@ COUNT_FAILURES = 2
 
 
 class SourceHealth:
-    def __init__(self, name: str, progress: Progress, now_ns: int, exchange: Exchange | None = None) -> None:
+    def __init__(self, name: str, progress: RelayProgress, now_ns: int, exchange: Exchange | None = None) -> None:
         self._exchange = exchange
         self.tracker = HealthTracker(name, now_ns, subject="source")
         self._progress = progress

@@ -37,7 +37,7 @@ _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 
 @dataclass
-class Progress:
+class RelayProgress:
     """A relay's counters and last error. The relay writes them, and the node's loop reads them."""
 
     state: str = "waiting"
@@ -76,7 +76,7 @@ class Relay:
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
         """``effects`` has the :func:`~.table.qualified` name of each effect that this node defines."""
-        self.progress = Progress()
+        self.progress = RelayProgress()
         self._name = name
         self._connect = connect
         self._table, self._survey_table = connect(), connect()

@@ -14,7 +14,7 @@ PROGRESS_EVERY_S = 2.0
 """The interval between log lines."""
 
 
-class Progress:
+class ReadingProgress:
     """Progress through the ``segments`` segments in ``directory``."""
 
     def __init__(self, directory: Path, segments: int) -> None:

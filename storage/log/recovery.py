@@ -27,7 +27,7 @@ from ..disk import Disk
 from ..failures import corrupt, corrupt_file, disk_failure, format_unknown
 from .chain import Manifest, last_segment, read_manifest
 from .entry_reader import EntryIndex, IndexPoint
-from .progress import Progress
+from .progress import ReadingProgress
 from .records import Record, RecordType, UnknownRecord, header_after, is_zero_from, record_at, torn_bytes
 from .segments import HEADER_BYTES, SegmentHeader, decode_segment_header, segment_name
 from .state import EMPTY, LogState, LogStateTracker
@@ -286,7 +286,7 @@ def load_log(disk: Disk, directory: Path, instance: bytes, window: Window = ALL)
         raise corrupt_file(missing, f"segments up to {manifest.last} have been in use and the last one found is {last}")
     replay = None
     previous_end = 0
-    progress = Progress(directory, last + 1 - manifest.first)
+    progress = ReadingProgress(directory, last + 1 - manifest.first)
     for number in range(manifest.first, last + 1):
         path = directory / segment_name(number)
         # The index is unknown if the first segment of a trimmed log is damaged.
@@ -363,7 +363,7 @@ def _check_continuity(path: Path, header: SegmentHeader, previous_end: int, inde
 
 
 def _load_segment(
-    path: Path, data: bytes, header: SegmentHeader, replay: Replay, progress: Progress, *, is_last: bool
+    path: Path, data: bytes, header: SegmentHeader, replay: Replay, progress: ReadingProgress, *, is_last: bool
 ) -> tuple[int, int]:
     """Replay one segment. Returns the end of its last intact record, and the number of torn bytes after it."""
     seed = header.seed

@@ -40,7 +40,7 @@ from fencepost.outbox.state.codec import (
     with_metadata,
 )
 from fencepost.outbox.state.loss_table import LossStatus, Lost
-from fencepost.outbox.state.transitions import AttemptVerdict, Finding
+from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
 
 TOKEN = FencingToken(1, 3)
@@ -59,7 +59,7 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Abandon("ledger", TOKEN, ["a"], "refunded"), "abandon a: refunded"),
     (Redo("a", "ada", ""), "redo a"),
     (Redrive("a", ""), "redrive a"),
-    (Resolve("a", int(Finding.DONE), 0, None, b'{"rows":1}', "seen"), "resolve a as done: seen"),
+    (Resolve("a", int(Ruling.DONE), 0, None, b'{"rows":1}', "seen"), "resolve a as done: seen"),
     (Discard("a", "refunded"), "discard a: refunded"),
     (Expiry("ledger", TOKEN, [4, 5]), "deadline of ledger: 4, 5"),
     (Uncertain("mail", TOKEN, [4, 5], True), "possibly executed at mail: 4, 5"),

@@ -33,7 +33,7 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.operation_id import time_in_id_ns
 from ....outbox.state.record import FINAL, CommandRecord
-from ....outbox.state.transitions import AttemptVerdict, Finding
+from ....outbox.state.transitions import AttemptVerdict, Ruling
 from ....outbox.state.uncertainty import LOOKED_AHEAD
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.invariants import Summary
@@ -434,16 +434,16 @@ def _is_open_to(made: Resolve, was: RuleState) -> bool:
     """Whether this resolution is allowed in the command's state. A dead letter can only be resolved as applied, because
     it already counts as not applied.
     """
-    mistaken = was.state is CommandState.DEAD and made.finding == Finding.DONE
+    mistaken = was.state is CommandState.DEAD and made.finding == Ruling.DONE
     return mistaken or was.state is CommandState.IN_DOUBT
 
 
 def _after_resolve(made: Resolve, was: RuleState, *, over: bool) -> RuleState:
     if made.token is not None and made.attempt != was.attempt:
         return was
-    if made.finding == Finding.DONE:
+    if made.finding == Ruling.DONE:
         return was._replace(state=CommandState.SUCCEEDED, result=made.result, maybe_applied=False)
-    if made.finding == Finding.NOT_DONE:
+    if made.finding == Ruling.NOT_DONE:
         return was._replace(state=CommandState.DEAD, maybe_applied=False)
     if was.unwanted:
         return was._replace(state=CommandState.CANCELLED, maybe_applied=False)

@@ -11,7 +11,7 @@ from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.dispatch.health import HealthTracker
 from ....outbox.dispatch.resource_session import ResourceSession
 from ....outbox.dispatch.restored_lanes import RestoredLanes
-from ....outbox.health.progress import Progress, WaitSearch
+from ....outbox.health.progress import ResourceProgress, WaitSearch
 from ....outbox.service.admission import Admission
 from ....outbox.state import operator_requests
 from ....outbox.state.backlog import Backlog
@@ -46,7 +46,7 @@ MUTANTS = (
         "one lane's Retry-After holds its effect",
         Breakers._failed,
         "if lane != breaker.asked[1]:",
-        "breaker.held_until_ns = asked[0]\n        if False:",
+        "breaker.deferred_until_ns = asked[0]\n        if False:",
     ),
     _mutant(
         "scheduled rows that find no room keep out due ones",
@@ -94,7 +94,7 @@ MUTANTS = (
     ),
     _mutant(
         "a backlog that drains counts as stalled",
-        Progress.line_moved_ns,
+        ResourceProgress.line_moved_ns,
         " if position else 0",
         " * 0 if position else 0",
     ),

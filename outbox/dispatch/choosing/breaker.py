@@ -38,8 +38,8 @@ FAILING_COMMANDS = 5
 LATELY_NS = 5 * SECOND
 PROBE_MIN_NS = SECOND // 2
 PROBE_MAX_NS = 4 * SECOND
-HOLD_MAX_NS = 60 * SECOND
-"""The longest that ``Retry-After`` holds an effect. A longer delay may concern only some customers."""
+DEFERRAL_MAX_NS = 60 * SECOND
+"""The longest that ``Retry-After`` defers an effect. A longer delay may concern only some customers."""
 STRIKES = 3
 """A command is blamed for an apparent outage once it has caused this many, alone, while others were answered."""
 
@@ -67,7 +67,7 @@ class _Breaker:
     retry_is_next: bool = False
     asked: tuple[int, str | int] = (0, "")
     """The end and the lane of the longest ``Retry-After`` since the last answer."""
-    held_until_ns: int = 0
+    deferred_until_ns: int = 0
     alone_from: int = 0
     """Commands with this many attempts run alone, because a call has raised. 0 if none has."""
     strikes: Counter[int] = field(default_factory=Counter)
@@ -202,7 +202,7 @@ class Breakers:
         doublings = breaker.probes if line.attempts > 0 or breaker.costly else 0
         pause_ns = min(backoff(PROBE_MIN_NS, PROBE_MAX_NS, doublings), self.policy.of(line.effect).backoff_max_ns)
         last_ns = breaker.retried_ns if line.attempts > 0 else breaker.probed_ns
-        return max(breaker.held_until_ns, last_ns + pause_ns, self._probed_ns + min(PROBE_MIN_NS, pause_ns))
+        return max(breaker.deferred_until_ns, last_ns + pause_ns, self._probed_ns + min(PROBE_MIN_NS, pause_ns))
 
     def _answered_since_failure(self, command: CommandRecord) -> bool:
         failure = next(row for row in reversed(command.history) if row.state != CommandState.DISPATCHED)
@@ -232,11 +232,11 @@ class Breakers:
         self._answered_ns[effect], self._probed_ns = now_ns, 0
         self._failing.clear()
         breaker = self._breakers.get(effect)
-        # During a hold, an answer belongs to a call that had started earlier.
-        if breaker is not None and now_ns >= breaker.held_until_ns:
+        # During a deferral, an answer belongs to a call that had started earlier.
+        if breaker is not None and now_ns >= breaker.deferred_until_ns:
             breaker.failing.clear()
             breaker.is_open, breaker.costly, breaker.asked = False, False, (0, "")
-            if now_ns > breaker.failed_ns + self.policy.of(effect).backoff_max_ns + HOLD_MAX_NS:
+            if now_ns > breaker.failed_ns + self.policy.of(effect).backoff_max_ns + DEFERRAL_MAX_NS:
                 del self._breakers[effect]
 
     def _failed(self, command: CommandRecord, outcome: AttemptOutcome, now_ns: int, naked: bool) -> None:
@@ -247,22 +247,22 @@ class Breakers:
         if outcome.status != AttemptStatus.NOT_ATTEMPTED:
             breaker.costly |= policy.max_attempts == 1 or (naked and outcome.status == AttemptStatus.UNKNOWN)
         if outcome.pause_ns:
-            # A command's own retry time holds its lane. The effect is held for as long as two lanes are asked to wait.
+            # A command's own retry time delays its lane. The effect is deferred while two lanes are asked to wait.
             lane = command.lane or command.index
             asked = (now_ns + outcome.pause_ns, lane)
             if lane != breaker.asked[1]:
-                # The default of ``backoff_max`` suits single commands. Only a value that the user chose cuts a hold.
+                # The default of ``backoff_max`` suits single commands. Only the user's own value cuts a deferral.
                 is_set = policy.backoff_max_ns != RetryPolicy().backoff_max_ns
-                longest_ns = min(HOLD_MAX_NS, policy.backoff_max_ns) if is_set else HOLD_MAX_NS
+                longest_ns = min(DEFERRAL_MAX_NS, policy.backoff_max_ns) if is_set else DEFERRAL_MAX_NS
                 until_ns = min(asked[0], breaker.asked[0], now_ns + longest_ns)
-                breaker.held_until_ns = max(breaker.held_until_ns, until_ns)
+                breaker.deferred_until_ns = max(breaker.deferred_until_ns, until_ns)
             breaker.asked = max(asked, breaker.asked, key=lambda each: each[0])
-        is_held = now_ns < breaker.held_until_ns
-        if not breaker.is_open and (is_held or FAILING_COMMANDS in (len(breaker.failing), len(self._failing))):
+        is_deferred = now_ns < breaker.deferred_until_ns
+        if not breaker.is_open and (is_deferred or FAILING_COMMANDS in (len(breaker.failing), len(self._failing))):
             breaker.is_open, breaker.retry_is_next = True, False
             breaker.probes, breaker.retries, breaker.retried_ns = 0, 0, now_ns
             breaker.down_from_ns = self._answered_ns.get(command.effect, -LATELY_NS) + LATELY_NS
-        if is_held or breaker.costly:
+        if is_deferred or breaker.costly:
             breaker.down_from_ns = 0
         if breaker.is_open:
             self._pause(breaker, now_ns, after_retry=bool(command.error))
@@ -285,7 +285,7 @@ class Breakers:
 
     # -- operators --------------------------------------------------------------------------------
 
-    def probe_soon(self, wanted: CommandRecord | None = None, *, end_holds: bool = True) -> None:
+    def probe_soon(self, wanted: CommandRecord | None = None, *, end_deferrals: bool = True) -> None:
         """Start the pauses afresh, because an operator has changed something. ``wanted`` becomes the next probe.
 
         The shortest pause still applies. Otherwise retrying a thousand commands would send a thousand probes.
@@ -293,17 +293,17 @@ class Breakers:
         self._wanted = wanted
         for effect, breaker in self._breakers.items():
             breaker.probes = breaker.retries = 0
-            if end_holds and (wanted is None or wanted.effect == effect):
-                breaker.held_until_ns, breaker.asked = 0, (0, "")
+            if end_deferrals and (wanted is None or wanted.effect == effect):
+                breaker.deferred_until_ns, breaker.asked = 0, (0, "")
 
     def ready_at_ns(self, command: CommandRecord, now_ns: int) -> int:
         """The earliest time at which the command's breaker lets it through, or 0 if it does not hold it back."""
         line = self._line_of(command)
         return self._probe_at_ns(line, now_ns) if line else 0
 
-    def is_held(self, effect: str, now_ns: int) -> bool:
-        """Whether ``Retry-After`` holds the whole effect."""
-        return effect in self._breakers and now_ns < self._breakers[effect].held_until_ns
+    def is_deferred(self, effect: str, now_ns: int) -> bool:
+        """Whether ``Retry-After`` defers the whole effect."""
+        return effect in self._breakers and now_ns < self._breakers[effect].deferred_until_ns
 
     def holds_back(self, queue: DispatchQueue) -> bool:
         return any(map(self._is_suspect, queue.side_lines))
@@ -313,4 +313,4 @@ class Breakers:
         asked for a pause.
         """
         answered = any(now_ns < each + LATELY_NS for each in self._answered_ns.values())
-        return len(self._failing) > 1 and not answered and not any(self.is_held(e, now_ns) for e in self._breakers)
+        return len(self._failing) > 1 and not answered and not any(self.is_deferred(e, now_ns) for e in self._breakers)

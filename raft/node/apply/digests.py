@@ -30,7 +30,7 @@ class DigestVerdict(Enum):
     """A majority of the voters agrees on a different state."""
 
 
-class Finding(NamedTuple):
+class Mismatch(NamedTuple):
     """A mismatch between nodes' digests of one state machine at one log index."""
 
     verdict: DigestVerdict
@@ -71,13 +71,13 @@ class DigestLedger:
         found = self._own.get(index)
         return None if found is None else found[0]
 
-    def reached(self, index: int, digests: Digests, configuration: Configuration) -> list[Finding]:
+    def reached(self, index: int, digests: Digests, configuration: Configuration) -> list[Mismatch]:
         """Record this node's own digests at ``index``, at which ``configuration`` was in force."""
         self._own[index] = (digests, configuration)
         _keep_highest(self._own, self._kept)
         return self._judge(index)
 
-    def heard(self, source: str, index: int, digests: Digests) -> list[Finding]:
+    def heard(self, source: str, index: int, digests: Digests) -> list[Mismatch]:
         """Record a peer's digests at ``index``."""
         self._others.setdefault(index, {})[source] = digests
         _keep_highest(self._others, self._kept)
@@ -89,13 +89,13 @@ class DigestLedger:
         self._told.clear()
         self.compared.clear()
 
-    def _judge(self, index: int) -> list[Finding]:
+    def _judge(self, index: int) -> list[Mismatch]:
         known = self._own.get(index)
         if known is None:
             return []
         own, configuration = known
         others = self._others.get(index, {})
-        found: list[Finding] = []
+        found: list[Mismatch] = []
         differing: set[str] = set()
         for kind in sorted(own):
             groups: dict[bytes, list[str]] = {own[kind]: [self._node_id]}
@@ -115,7 +115,7 @@ class DigestLedger:
 
     def _differences(
         self, index: int, kind: int, groups: dict[bytes, list[str]], configuration: Configuration
-    ) -> list[Finding]:
+    ) -> list[Mismatch]:
         (own, _), *others = groups.items()
         found = []
         for digest, nodes in others:
@@ -127,7 +127,7 @@ class DigestLedger:
                 del self._told[next(iter(self._told))]
             self.differences += 1
             verdict = DigestVerdict.OUTVOTED if _is_majority(configuration, nodes) else DigestVerdict.DIFFERS
-            found.append(Finding(verdict, index, kind, own, digest, holders))
+            found.append(Mismatch(verdict, index, kind, own, digest, holders))
         return found
 
 

@@ -16,7 +16,7 @@ from ...core.entry import Entry, Snapshot
 from ...core.messages import MachineDigest, Message, StateDigest
 from ..handle import LoopHandle
 from ..observers import LoopObserver
-from .digests import DigestLedger, Digests, DigestVerdict, Finding
+from .digests import DigestLedger, Digests, DigestVerdict, Mismatch
 
 _LOG = get_logger("fencepost.node")
 
@@ -72,7 +72,7 @@ class DivergenceWatch(LoopObserver):
             if member != raft.node_id:
                 self._send(member, message)
 
-    def _judge(self, found: list[Finding]) -> None:
+    def _judge(self, found: list[Mismatch]) -> None:
         """Log mismatched digests. If a majority has a different state, stop this node with :class:`StateDiverged`."""
         for finding in found:
             index, holders = finding.index, ", ".join(finding.holders)

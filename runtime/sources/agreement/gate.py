@@ -116,7 +116,7 @@ class AgreementGate(SourceGate):
 
     # -- SourceGate -------------------------------------------------------------------------------
 
-    def hold(self, token: FencingToken) -> Cause | None:
+    def why_closed(self, token: FencingToken) -> Cause | None:
         if token != self._token:
             self._token, self._since, self.checking, self.entered = token, self._loop.now(), set(), set()
             self._unanswered = set(self._records.defined if self._has_just_started(token) else ())

@@ -134,7 +134,7 @@ class RepairCalls:
                     body.unfinished += 1
                     body.commands += [name][: LISTED_MAX - len(body.commands)]
                     if request.cancel:
-                        tenure.hold(command)
+                        tenure.prepare_to_cancel(command)
             yield [
                 *(Losses(lost, name, LossStatus.ACCEPTED, ids) for (lost, name), ids in accepted.items()),
                 *(Abandon(resource, tenure.token, ids, request.note) for resource, ids in abandoned.items()),

@@ -15,7 +15,7 @@ import pytest
 from fencepost.base.errors import CheckFailed
 from fencepost.base.token import FencingToken
 from fencepost.cli.demo.evidence import Evidence, replay
-from fencepost.cli.demo.proof import Finding, prove
+from fencepost.cli.demo.proof import Assertion, prove
 from fencepost.jepsen.cluster.logs import committed_entries, committed_index
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.storage.log.recovery import Recovered
@@ -160,7 +160,7 @@ def _wrong(evidence: Evidence) -> str:
 def test_valid_evidence_passes_every_check(evidence: Evidence) -> None:
     assert all(finding.holds for finding in prove(evidence))
     assert len(evidence.submitted) > 50
-    assert not Finding("x", ["y"]).holds
+    assert not Assertion("x", ["y"]).holds
 
 
 def test_the_demo_fails_if_a_payment_is_missing_from_the_ledger(evidence: Evidence) -> None:

@@ -344,7 +344,7 @@ def test_retry_after_of_two_lanes_holds_their_effect_for_a_limited_time(asked_s,
     target.run(0.02)
     waiting = target.submit("good")
     assert target.wait_of("text") == 0.01
-    assert target.breakers.is_held("mail", target.now)
+    assert target.breakers.is_deferred("mail", target.now)
     target.run(held_s)
     assert target.waits[waiting] == held_s
 
@@ -374,7 +374,7 @@ def test_operator_ends_the_hold_of_one_effect_and_a_reload_ends_none():
     for effect in ("mail", "text"):
         target.submit("bad", 2, effect)
     target.run(1)
-    target.breakers.probe_soon(end_holds=False)
+    target.breakers.probe_soon(end_deferrals=False)
     wanted = target.submit("good")
     target.submit("bad", 5)
     assert target.run(1) == 0
@@ -382,7 +382,7 @@ def test_operator_ends_the_hold_of_one_effect_and_a_reload_ends_none():
     target.breakers.probe_soon(wanted)
     target.run(0.1)
     assert target.calls[4][1] == [wanted]
-    assert target.breakers.is_held("text", target.now)
+    assert target.breakers.is_deferred("text", target.now)
 
 
 # -- calls that raise -----------------------------------------------------------------------------

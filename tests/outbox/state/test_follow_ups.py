@@ -12,7 +12,7 @@ from fencepost.outbox.state.codec import Cancel, Command, Definitions, Discard, 
 from fencepost.outbox.state.follow_ups import find_command, follow_ups_of, origin_of
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import ENDINGS, OnEndInLane
-from fencepost.outbox.state.transitions import AttemptVerdict, Finding
+from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 
 from .script import RESOURCE, Script
 
@@ -63,10 +63,10 @@ def test_follow_ups_created_by_one_entry_get_distinct_indexes():
 def test_follow_ups_of_one_command_share_a_lane():
     script = script_with()
     command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
-    script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
+    script.write(Resolve("a", Ruling.NOT_DONE, 0, None, b"", "checked"))
     # This entry leaves the command a dead letter, so it creates no follow-up.
     script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))
-    script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
+    script.write(Resolve("a", Ruling.DONE, 0, None, b"7", "checked again"))
     placed = enqueue(script)
     assert [json.loads(each.payload)["state"] for each in placed] == ["in-doubt", "dead", "succeeded"]
     assert {each.lane for each in placed} == {"on-end-a"}
@@ -176,8 +176,8 @@ def test_late_entry_does_not_enqueue_another_follow_up():
 def three_endings():
     script = script_with(level=4)
     end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
-    script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
-    script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
+    script.write(Resolve("a", Ruling.NOT_DONE, 0, None, b"", "checked"))
+    script.write(Resolve("a", Ruling.DONE, 0, None, b"7", "checked again"))
     return script, enqueue(script)
 
 
@@ -237,7 +237,7 @@ def test_links_between_delivered_follow_ups_do_not_pile_up():
     script = script_with(level=4)
     for name in "abcdef":
         end(script, name, AttemptVerdict.IN_DOUBT, error="no answer")
-        script.write(Resolve(name, Finding.DONE, 0, None, b"7", "checked"))
+        script.write(Resolve(name, Ruling.DONE, 0, None, b"7", "checked"))
         for each in enqueue(script):
             deliver(script, each, AttemptVerdict.SUCCEEDED)
     assert len(script.machine.newer_endings) == 1

@@ -21,7 +21,7 @@ from fencepost.outbox.state.codec import (
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.record import CommandRecord
-from fencepost.outbox.state.transitions import AttemptVerdict, Finding
+from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
 
 from .script import RESOURCE, Script
@@ -171,7 +171,7 @@ def test_cancel_of_a_possibly_applied_command_ends_in_doubt(verdict: AttemptVerd
         script.outcome(command, 1, verdict, error="no answer", next_try_ns=99)
     assert command.maybe_applied
     assert cancel(script, command) == "in-doubt"
-    script.write(Resolve("a", Finding.ABSENT, 1, script.token, b"", ""))
+    script.write(Resolve("a", Ruling.ABSENT, 1, script.token, b"", ""))
     assert command.state is CommandState.CANCELLED
 
 
@@ -186,7 +186,7 @@ def test_command_in_doubt_records_a_cancel_only_if_the_entry_says_so(also_in_dou
     script.outcome(command, 2, AttemptVerdict.IN_DOUBT, error="no answer")
     script.write(Cancel("a", script.token, True, "", also_in_doubt))
     assert command.state == "in-doubt"
-    script.write(Resolve("a", Finding.ABSENT, 2, script.token, b"", ""))
+    script.write(Resolve("a", Ruling.ABSENT, 2, script.token, b"", ""))
     assert command.state == state
 
 
@@ -288,7 +288,7 @@ def test_overdue_command_in_doubt_becomes_dead_if_not_applied() -> None:
     script.dispatch((command, 1))
     script.outcome(command, 1, AttemptVerdict.IN_DOUBT, error="no answer")
     script.time_ns += 100
-    script.write(Resolve("a", Finding.ABSENT, 1, script.token, b"", ""))
+    script.write(Resolve("a", Ruling.ABSENT, 1, script.token, b"", ""))
     assert command.state is CommandState.DEAD
     assert command.error == "its deadline passed while it was in doubt; its resource says not applied"
 
@@ -379,15 +379,15 @@ def test_late_success_changes_a_dead_letter_to_succeeded() -> None:
 
 
 def test_operator_or_query_can_resolve_a_dead_letter_as_done() -> None:
-    for word in (Resolve("a", Finding.DONE, 0, None, b"7", "seen"), None):
+    for word in (Resolve("a", Ruling.DONE, 0, None, b"7", "seen"), None):
         script = leading()
         command = dead(script)
-        own = Resolve("a", Finding.DONE, command.attempt, script.token, b"7", "seen")
+        own = Resolve("a", Ruling.DONE, command.attempt, script.token, b"7", "seen")
         for other in (
             own._replace(attempt=command.attempt + 1),
             own._replace(token=FencingToken(1, 99)),
-            own._replace(finding=Finding.NOT_DONE),
-            own._replace(finding=Finding.ABSENT),
+            own._replace(finding=Ruling.NOT_DONE),
+            own._replace(finding=Ruling.ABSENT),
         ):
             assert script.write(other) == []
         assert script.write(word or own) == [command]
@@ -421,11 +421,11 @@ def doubtful(script: Script) -> CommandRecord:
 @pytest.mark.parametrize(
     ("finding", "state", "note"),
     [
-        (Finding.DONE, "succeeded", "resolved as done: seen in the books"),
-        (Finding.NOT_DONE, "dead", "resolved as failed: seen in the books"),
+        (Ruling.DONE, "succeeded", "resolved as done: seen in the books"),
+        (Ruling.NOT_DONE, "dead", "resolved as failed: seen in the books"),
     ],
 )
-def test_operator_resolves_a_command_in_doubt(finding: Finding, state: str, note: str) -> None:
+def test_operator_resolves_a_command_in_doubt(finding: Ruling, state: str, note: str) -> None:
     script = leading(guarantee="naked")
     command = doubtful(script)
     script.write(Resolve("a", finding, 0, None, b"", "seen in the books"))
@@ -435,8 +435,8 @@ def test_operator_resolves_a_command_in_doubt(finding: Finding, state: str, note
         assert script.dispatch((command, 2)) == [command]
 
 
-@pytest.mark.parametrize(("finding", "state"), [(Finding.DONE, "succeeded"), (Finding.ABSENT, "retry-wait")])
-def test_query_resolves_a_command_in_doubt(finding: Finding, state: str) -> None:
+@pytest.mark.parametrize(("finding", "state"), [(Ruling.DONE, "succeeded"), (Ruling.ABSENT, "retry-wait")])
+def test_query_resolves_a_command_in_doubt(finding: Ruling, state: str) -> None:
     script = leading(guarantee="naked")
     command = doubtful(script)
     script.activate(4, guarantee="naked")
@@ -446,7 +446,7 @@ def test_query_resolves_a_command_in_doubt(finding: Finding, state: str) -> None
     assert command.state is CommandState.IN_DOUBT
     script.write(Resolve("a", finding, 1, script.token, b"7", ""))
     assert command.state == state
-    assert command.result == (b"7" if finding is Finding.DONE else b"")
+    assert command.result == (b"7" if finding is Ruling.DONE else b"")
 
 
 @pytest.mark.scenario("S55")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.node.apply.digests import DigestLedger, DigestVerdict, Finding
+from fencepost.raft.node.apply.digests import DigestLedger, DigestVerdict, Mismatch
 from fencepost.raft.node.apply.machines import Applier
 
 A, B, C = b"\x01aaaa", b"\x01bbbb", b"\x01cccc"
@@ -14,7 +14,7 @@ THREE = Configuration(("n1", "n2", "n3"))
 TWO = Configuration(("n1", "n2"))
 
 
-def verdicts(found: list[Finding]) -> list[tuple[DigestVerdict, tuple[str, ...]]]:
+def verdicts(found: list[Mismatch]) -> list[tuple[DigestVerdict, tuple[str, ...]]]:
     return [(finding.verdict, finding.holders) for finding in found]
 
 
@@ -34,7 +34,7 @@ def test_node_detects_that_a_majority_has_another_digest_in_any_arrival_order() 
         found += ledger.heard("n2", 1000, {2: B})
         found += ledger.heard("n3", 1000, {2: B})
         found += [] if own_first else ledger.reached(1000, {2: A}, THREE)
-        assert found[-1] == Finding(DigestVerdict.OUTVOTED, 1000, 2, A, B, ("n2", "n3"))
+        assert found[-1] == Mismatch(DigestVerdict.OUTVOTED, 1000, 2, A, B, ("n2", "n3"))
 
 
 def test_single_differing_peer_does_not_prove_this_node_wrong() -> None:

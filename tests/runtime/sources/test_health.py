@@ -35,7 +35,7 @@ def old_rows(first, scheduled=0):
     ],
 )
 def test_source_is_stalled_only_if_its_rows_do_not_advance(survey, working, stalled_from_s):
-    progress = relay.Progress("active")
+    progress = relay.RelayProgress("active")
     health, stalled = SourceHealth("app", progress, 0), []
     for second in range(1, 30):
         progress.survey, progress.reads, progress.relayed = survey(second), second * working, second * working
@@ -46,7 +46,7 @@ def test_source_is_stalled_only_if_its_rows_do_not_advance(survey, working, stal
 
 @pytest.mark.parametrize(("first_ready", "stalled_from_s"), [(7, 21), (None, 30)])
 def test_held_rows_are_no_stall_and_hide_none(first_ready, stalled_from_s):
-    progress = relay.Progress("active", holding={"mail": Pause(2, "it is full", "mail")})
+    progress = relay.RelayProgress("active", holding={"mail": Pause(2, "it is full", "mail")})
     health, stalled = SourceHealth("app", progress, 0), []
     for second in range(1, 30):
         progress.survey, progress.reads = old_rows(first_ready), second
@@ -56,7 +56,7 @@ def test_held_rows_are_no_stall_and_hide_none(first_ready, stalled_from_s):
 
 
 def test_old_rows_are_no_stall_while_a_new_leader_makes_its_first_read():
-    health = SourceHealth("app", relay.Progress(survey=old_rows(1)), 0)
+    health = SourceHealth("app", relay.RelayProgress(survey=old_rows(1)), 0)
 
     def causes(now_ns):
         return [each.cause for each in assess(Facts(now_ns=now_ns, sources={"app": health.facts(now_ns, 600 * S)}))]
@@ -103,7 +103,7 @@ async def test_unread_table_is_reported_until_its_rows_are_gone(shop, monkeypatc
     ("moved_s", "interval_s", "excused"), [(0, 0, False), (11, 0, True), (0, 10, True)], ids=["stuck", "ends", "rate"]
 )
 def test_held_rows_are_excused_only_while_their_resource_ends_commands(moved_s, interval_s, excused):
-    progress = relay.Progress("active", holding={"mail": Pause(2, "it is full", "mail")}, survey=old_rows(None))
+    progress = relay.RelayProgress("active", holding={"mail": Pause(2, "it is full", "mail")}, survey=old_rows(None))
     health = SourceHealth("app", progress, 0)
     calls = HealthTracker("mail", 0).facts(0)
     quiet = dict.fromkeys((each.name for each in fields(DispatchFacts)), 0)
@@ -121,5 +121,5 @@ def test_held_rows_are_excused_only_while_their_resource_ends_commands(moved_s, 
 
 
 def test_a_count_that_never_finishes_waits_for_a_person():
-    health = SourceHealth("app", relay.Progress("active", counting_since_ns=S, survey=old_rows(None)), 0)
+    health = SourceHealth("app", relay.RelayProgress("active", counting_since_ns=S, survey=old_rows(None)), 0)
     assert [health.facts(at * S, 20 * S).uncounted for at in (20, 21)] == ["", "the count does not finish"]
