@@ -1,4 +1,4 @@
-"""One term of leadership: waits for the log to be applied, activates every resource, and feeds their queues."""
+"""One term of leadership: passes the no-op barrier, activates every resource, and feeds their queues."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from ...raft.core.entry import Entry
 from ...raft.core.level import LevelTooLow
 from ..capabilities import capabilities
 from ..resource import Answered
+from ..state.changes import NewCommands, in_log_order
 from ..state.codec import (
     ABANDON,
     CANCEL,
-    DISPATCH,
     INTERVENTIONS,
     PLACE,
     REDO,
@@ -27,11 +27,11 @@ from ..state.codec import (
     OutcomeRow,
 )
 from ..state.command_state import CommandState
-from ..state.machine import SubmitResult
 from ..state.record import TERMINAL, CommandRecord
 from ..state.transitions import AttemptVerdict
 from .activation import ActivationState, StageClock
 from .authority import Authority
+from .barrier import NoOpBarrier
 from .calls.timeouts import ASK_TIMEOUT_S
 from .context import EffectsContext
 from .deadlines import Deadlines
@@ -58,7 +58,7 @@ class Tenure:
         context.gate_closed = None
         context.running_apart = None
         self._stages = stages
-        self._term_start_index = context.node_loop.term_start_index()
+        self._barrier = NoOpBarrier(context.node_loop.term_start_index())
         self._draining = False
         self._nothing_waited = False
         """Whether no command was waiting when the resources became active.
@@ -71,7 +71,6 @@ class Tenure:
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
         self._follow_ups = FollowUps(context, self.token, self._before_cancel)
         self._unrecorded: UnrecordedAttempts | None = None
-        self._last_applied = 0
         self._sessions = {name: self._new_session(name) for name in context.resources}
 
     def _new_session(self, name: str) -> ResourceSession:
@@ -99,12 +98,23 @@ class Tenure:
 
     # -- applied entries ---------------------------------------------------------------------------
 
-    def entries_applied(self, last_applied: int) -> None:
-        """Note how far the log is applied. The leader can start acting once its own no-op has been applied."""
-        self._last_applied = last_applied
-        for session in self._sessions.values():
-            session.enter(ActivationState.RECOVERING)
-        if last_applied < self._term_start_index:
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if self._unrecorded is None:
+            # The leader is still catching up. It scans all commands afterwards, including those of these entries.
+            for session in self._sessions.values():
+                session.enter(ActivationState.RECOVERING)
+            self._barrier.note_applied(entries[-1].index)
+            self._recover()
+        elif any(results):
+            for change in in_log_order(entries, results):
+                if isinstance(change, NewCommands):
+                    self._submitted(change.commands)
+                else:
+                    self._changed(change.entry_type, change.commands)
+
+    def _recover(self) -> None:
+        """Take over the commands of earlier leaders, if the time has come. Nothing is claimed or executed before."""
+        if not self._barrier.is_passed:
             return
         if self.token.incarnation > FIRST_INCARNATION and not self._context.node_loop.knows_time():
             return  # Wait for cluster time, which is needed to tell which commands were due before the restore.
@@ -201,26 +211,16 @@ class Tenure:
             elif session.blocked and name not in self._follow_ups.blocked:
                 session.unblock()
 
-    def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        if self._unrecorded is None:
-            self.entries_applied(entries[-1].index)
-            # The leader is still catching up. It scans all commands afterwards, including those of these entries.
-            return
-        if not any(results):
-            return
-        for entry, result in zip(entries, results, strict=True):
-            if type(result) is SubmitResult and not result.replayed and not result.reused:
-                command = result.record
-                if command.deadline_ns:
-                    self._deadlines.watch((command,))
-                session = self._sessions.get(command.resource)
-                if session is not None and session.filled:
-                    if self._nothing_waited:
-                        self._nothing_waited = False
-                        self._stages.begun("first-effect", self._context.clock.monotonic_ns())
-                    session.dispatcher.queue.offer(command)
-            elif type(result) is list and result and entry.data[1] != DISPATCH:
-                self._changed(entry.data[1], result)
+    def _submitted(self, commands: list[CommandRecord]) -> None:
+        for command in commands:
+            if command.deadline_ns:
+                self._deadlines.watch((command,))
+            session = self._sessions.get(command.resource)
+            if session is not None and session.filled:
+                if self._nothing_waited:
+                    self._nothing_waited = False
+                    self._stages.begun("first-effect", self._context.clock.monotonic_ns())
+                session.dispatcher.queue.offer(command)
 
     def _changed(self, kind: int, commands: list[CommandRecord]) -> None:
         """Update the queue after an entry changed these commands, which all belong to one resource.
@@ -320,9 +320,8 @@ class Tenure:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
         if self._unrecorded is not None:
             self._unrecorded.pump()
-        elif self._last_applied >= self._term_start_index:
-            # Catching up may have been waiting for cluster time to become known, so try again.
-            self.entries_applied(self._last_applied)
+        else:
+            self._recover()  # It may have been waiting for cluster time to become known.
         scanning = self._scans.advance()
         if self.recovered:
             self._follow_gate()

@@ -1,4 +1,4 @@
-"""A summary of how a batch of applied entries changed commands. Replies, metrics and logging all share it."""
+"""How a batch of applied entries has changed commands: in order for the dispatcher, and as a summary for the rest."""
 
 from __future__ import annotations
 
@@ -8,6 +8,20 @@ from ...raft.core.entry import Entry, EntryKind
 from .codec import DISPATCH
 from .lifecycle import SubmitResult
 from .record import AT_REST, CommandRecord
+
+
+class NewCommands(NamedTuple):
+    """The commands that were created between two other changes."""
+
+    commands: list[CommandRecord]
+
+
+class ChangedCommands(NamedTuple):
+    """The commands that one entry has changed. They all belong to the same resource."""
+
+    entry_type: int
+    commands: list[CommandRecord]
+    log_index: int
 
 
 class Changes(NamedTuple):
@@ -26,11 +40,27 @@ class Changes(NamedTuple):
 
 def changes_of(entries: list[Entry], results: list[Any]) -> Changes:
     submitted, changed, settled = 0, [], []
+    for change in in_log_order(entries, results):
+        if isinstance(change, NewCommands):
+            submitted += len(change.commands)
+        else:
+            entry_type, commands, index = change
+            changed.append((entry_type, commands))
+            settled += [each for each in commands if each.state in AT_REST and each.rows[-1].index == index]
+    return Changes(submitted, changed, settled)
+
+
+def in_log_order(entries: list[Entry], results: list[Any]) -> list[NewCommands | ChangedCommands]:
+    """Read the results of ``OutboxMachine.apply``. Repeated submissions and dispatch entries are left out."""
+    changes: list[NewCommands | ChangedCommands] = []
+    new: list[CommandRecord] = []
     for entry, result in zip(entries, results, strict=True):
         if type(result) is SubmitResult:
-            submitted += not result.replayed and not result.reused
+            if not result.replayed and not result.reused:
+                if not new:
+                    changes.append(NewCommands(new))
+                new.append(result.record)
         elif type(result) is list and result and entry.kind == EntryKind.OUTBOX and entry.data[1] != DISPATCH:
-            index = entry.index
-            changed.append((entry.data[1], result))
-            settled += [each for each in result if each.state in AT_REST and each.rows[-1].index == index]
-    return Changes(submitted, changed, settled)
+            changes.append(ChangedCommands(entry.data[1], result, entry.index))
+            new = []
+    return changes
