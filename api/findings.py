@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from ..base.settings import format_duration
+from ..base.values import encodable
 from ..outbox.health.facts import Facts, NodeFacts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess, by_severity
 from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports
@@ -125,16 +126,11 @@ def node_facts(
         has_machine=state_machine,
         low_disk=f"{disk.free_bytes >> 20} MiB left on its disk{reserve}" if disk.low else "",
         slow_disk=f"a sync of its log takes {disk.sync_ms:.0f} ms" if disk.slow else "",
-        snapshot_error=_sendable(snapshot_error),
+        snapshot_error=encodable(snapshot_error, TEXT_LENGTH_MAX),
         differs_from=differs_from,
-        problems=[_sendable(each) for each in configuration.problems[:PROBLEMS_MAX]],
-        reload_error=_sendable(configuration.reload_error),
-        needs_restart=[_sendable(each) for each in configuration.needs_restart],
-        tls_warnings=[_sendable(each) for each in tls.warnings],
+        problems=[encodable(each, TEXT_LENGTH_MAX) for each in configuration.problems[:PROBLEMS_MAX]],
+        reload_error=encodable(configuration.reload_error, TEXT_LENGTH_MAX),
+        needs_restart=[encodable(each, TEXT_LENGTH_MAX) for each in configuration.needs_restart],
+        tls_warnings=[encodable(each, TEXT_LENGTH_MAX) for each in tls.warnings],
         expires_soon=tls.expires_soon,
     )
-
-
-def _sendable(text: str) -> str:
-    """An error may name a file whose name is not valid Unicode, which could not be encoded."""
-    return text[:TEXT_LENGTH_MAX].encode("utf-8", "backslashreplace").decode()

@@ -111,6 +111,14 @@ def check_limits(data: bytes) -> None:
             parse(data)
 
 
+def encodable(text: str, characters_max: int | None = None) -> str:
+    """``text`` cut to length, with lone surrogates escaped, because no entry or frame can hold them.
+
+    An error's text may have them if it quotes outside input, or names a file whose name is not valid Unicode.
+    """
+    return text[:characters_max].encode(errors="backslashreplace").decode()
+
+
 def json_or_text(data: bytes) -> Any:
     """Decode stored bytes for display: as JSON if possible, otherwise as text, and None if empty. Never raises."""
     try:

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from ..base.errors import CommandInvalid, FencepostError, FrameInvalid
 from ..base.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
+from ..base.values import encodable
 from ..outbox.requests import COMMIT_NOTICE, Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from .address import dialable
 from .server import AcceptedConnection, Port
@@ -232,7 +233,7 @@ def _within_limit(frame: bytes) -> bytes:
 
 def _sendable(message: str) -> str:
     """Make an error message safe to send. It may quote outside input, which can be huge or contain lone surrogates."""
-    return message[:65_536].encode(errors="backslashreplace").decode()
+    return encodable(message, 65_536)
 
 
 class ClientListener(Port):

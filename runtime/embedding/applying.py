@@ -12,6 +12,7 @@ from typing import Any, Generic, TypeVar
 from ...base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageError
 from ...base.logs import get_logger
 from ...base.units import SECOND
+from ...base.values import encodable
 from ...outbox.service.admission import Demand
 from ...outbox.state.codec import Command, Enqueued, check_command
 from ...raft.core.entry import Entry
@@ -288,7 +289,7 @@ def own_bytes(given: bytes) -> bytes:
 
 def short_text(error: object) -> str:
     """An application's error message, made short and encodable."""
-    return str(error)[:1000].encode(errors="backslashreplace").decode()
+    return encodable(str(error), 1000)
 
 
 def _described(error: Exception) -> str:

@@ -13,6 +13,7 @@ from ...api.status import RefusedRow, SourceStatus
 from ...base.errors import Busy
 from ...base.logs import get_logger
 from ...base.units import SECOND
+from ...base.values import encodable
 from ...outbox.dispatch.calls.runtime import LoopRuntime
 from ...outbox.dispatch.sources import Dispatching, Leadership
 from ...outbox.service.submissions import ClientService
@@ -259,4 +260,4 @@ def _ended(result: None, error: BaseException | None) -> None:
 
 
 def refused_row(row_id: int, *texts: object) -> RefusedRow:
-    return RefusedRow(row_id, *(str(text).encode("utf-8", "backslashreplace").decode() for text in texts))
+    return RefusedRow(row_id, *(encodable(str(text)) for text in texts))

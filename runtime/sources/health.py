@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ...base.units import SECOND
+from ...base.values import encodable
 from ...outbox.dispatch.health import HealthTracker
 from ...outbox.health.facts import Hold, SourceFacts
 from ...outbox.status import Cause, Health
@@ -56,7 +57,7 @@ class SourceHealth:
         if survey and survey.refused_rows:
             row_id, *_, error = survey.refused_rows[0]
             facts.refused = survey.refused
-            facts.first_refused = row_id, str(error).encode("utf-8", "backslashreplace").decode()
+            facts.first_refused = row_id, encodable(str(error))
         return facts
 
     def _why_uncounted(self, limit_ns: int) -> str:

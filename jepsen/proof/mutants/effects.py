@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ....outbox.dispatch import policy
 from ....outbox.dispatch.authority import Authority
+from ....outbox.dispatch.barrier import NoOpBarrier
 from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.dispatch.choosing.rate_limit import RateLimit
 from ....outbox.dispatch.deadlines import Deadlines
@@ -21,6 +22,7 @@ _mutant = mutants_of("effects")
 
 _WITHOUT_SECOND_RATE_CHECK = ((RateLimit.may_send, "return False", "pass"),)
 MUTANTS = (
+    _mutant("a leader acts before the no-op barrier", NoOpBarrier.__init__, "is_passed = False", "is_passed = True"),
     _mutant(
         "resources are not claimed",
         ResourceSession.claim,

@@ -12,6 +12,7 @@ from ....base.errors import FencepostError
 from ....base.errors import Outcome as OutcomeOf
 from ....base.logs import get_logger
 from ....base.token import FencingToken
+from ....base.values import encodable
 from ....raft.core.entry import new_tuple
 from ...resource import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
 from ...state.codec import OMITTED_RESULT, TIME_NS_MAX, OutcomeRow
@@ -165,8 +166,7 @@ def is_definite(error: BaseException) -> bool:
 
 
 def storable(text: str) -> str:
-    """``text`` cut to length and without lone surrogates, which no entry or frame can hold."""
-    return text[:ERROR_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+    return encodable(text, ERROR_CHARACTERS_MAX)
 
 
 def text_of(error: BaseException) -> str:
