@@ -14,7 +14,7 @@ from ..health.findings import REJECTIONS_IN_A_ROW
 from ..resource import AttemptOutcome, AttemptStatus
 from ..state.record import AT_REST, CommandRecord
 from ..status import Cause, Finding, Health, HealthState, deciding
-from .calls.batch import is_transient_failure
+from .calls.batch import is_transient_failure, storable
 
 _LOG = get_logger("fencepost.effects")
 
@@ -80,7 +80,7 @@ class HealthTracker:
                 if transient:
                     self._keep_error_until_ns = now_ns + RECENT_S * SECOND
                 if transient or now_ns >= self._keep_error_until_ns or self._rejections >= REJECTIONS_IN_A_ROW:
-                    error = outcome.error
+                    error = storable(outcome.error)
                     self.note_error(error, suggested("command show", command.operation_id), now_ns)
         if succeeded:
             self._rejections = 0

@@ -28,6 +28,7 @@ def test_error_with_invalid_unicode_is_escaped() -> None:
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: leader.record("a").state is CommandState.FAILED)
         assert leader.record("a").error == "no account '\\udc80'"
+        assert leader.effects.acting.session("ledger").health(leader.effects.now_ns()).last_error.endswith("\\udc80'")
         assert not any(node.loop.failed.done() for node in world.up())
 
 
