@@ -22,7 +22,8 @@ class LostCommand(Struct):
     The follow-up of a command whose row is lost is listed like that command, which `follows` names. `held` says that
     the command is unfinished and waits for an operator. `row_lost` also appears with a lost effect, which is then not
     executed again unless it is named. `may_have_been_applied` says that an attempt has no known outcome, so that
-    even a `committed` command may have taken effect.
+    even a `committed` command may have taken effect. With `cancel_asked`, a lost effect is executed again only if it
+    is named, too.
     """
 
     id: str
@@ -37,6 +38,7 @@ class LostCommand(Struct):
     held: bool
     accepted: bool
     may_have_been_applied: bool
+    cancel_asked: bool = False
 
 
 class LossPage(QueryReply):
@@ -48,7 +50,10 @@ class LossPage(QueryReply):
 
 @method("cluster.losses", READ, Consistency.LINEARIZABLE)
 class ListLosses(Query[LossPage], kw_only=True):
-    """List what the source or resource `name` has lost, or what all have. `accepted` adds the accepted losses."""
+    """List what the source or resource `name` has lost, or what all have.
+
+    `accepted` adds the losses that are accepted, and those whose commands are being executed again.
+    """
 
     name: str = ""
     lost: Literal["", "row", "cancellation", "effect"] = ""
@@ -100,18 +105,20 @@ class AcceptLoss(Timed[Accepted]):
 class Redone(Struct):
     """`redone` counts the commands that are executed again, and `commands` has the first 1,000 of their ids.
 
-    `skipped` counts those that were left out because their rows are lost too, or because they report an ending
-    of which their target has a newer one.
+    `skipped` counts those that were left out because their rows are lost too, because they were to be cancelled, or
+    because they report an ending of which their target gets a newer one. `behind_scheduled` lists the redone commands
+    that wait for a scheduled command of their lane.
     """
 
     redone: int
     commands: list[str]
     skipped: int
+    behind_scheduled: list[str] = []
 
 
 @change("cluster.redo", idempotent=True)
 class RedoEffects(Timed[Redone]):
-    """Execute the commands again whose effects `resource` has lost: those in `ids`, or all whose rows are not lost."""
+    """Execute the commands again whose effects `resource` has lost: those in `ids`, or all that are still wanted."""
 
     resource: str
     ids: tuple[str, ...] = ()

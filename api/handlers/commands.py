@@ -34,6 +34,7 @@ from ...outbox.state.codec import (
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.corrections import failing_follow_up
 from ...outbox.state.follow_ups import overtaken_by
+from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.operator_requests import may_be_discarded, would_keep_cancel
 from ...outbox.state.receipt import was_invalid
@@ -140,13 +141,18 @@ class CommandCalls:
             reply(_body(command, "requested"), None)
             return
         if command.state in AT_REST and not would_keep_cancel(self.machine, command):
-            raise _too_late(command)
+            raise _too_late(self.machine, command)
         call = self._call(request, reply, command, "cancelled")
         # From now on, an attempt of this command starts only after its dispatch entry has committed. So an attempt
         # that is dispatched after the cancel entry cannot start before the cancel is decided.
         tenure.prepare_to_cancel(command)
         if command.state in AT_REST:
-            self._amend(call, command, Cancel(command.operation_id, tenure.token, False, note), _cancel_kept)
+            self._amend(
+                call,
+                command,
+                Cancel(command.operation_id, tenure.token, False, note),
+                partial(_cancel_kept, self.machine),
+            )
             return
 
         def answered(answer: Answered | None) -> None:
@@ -371,12 +377,12 @@ def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> D
     return Decision(command.operation_id, did, did != "requested", state, attempt, error, entry_index)
 
 
-def _cancel_kept(command: CommandRecord) -> Decision:
+def _cancel_kept(machine: OutboxMachine, command: CommandRecord) -> Decision:
     if command.state is CommandState.CANCELLED:  # It was redriven or settled just before the request was applied.
         return _body(command, "cancelled")
     if command.state not in AT_REST and command.cancel_ns:
         return _body(command, "requested")
-    raise _too_late(command)
+    raise _too_late(machine, command)
 
 
 def _dismissed(command: CommandRecord) -> Decision:
@@ -385,7 +391,9 @@ def _dismissed(command: CommandRecord) -> Decision:
     return _body(command, "discarded")
 
 
-def _too_late(command: CommandRecord) -> WrongState:
+def _too_late(machine: OutboxMachine, command: CommandRecord) -> WrongState:
+    if command.cancel_ns and machine.losses.status(Lost.EFFECT, command.operation_id) is LossStatus.OPEN:
+        return _wrong(command, "its effect is lost; the request is kept, so it is redone only by its id")
     kept = command.cancel_ns and command.state is not CommandState.SUCCEEDED
     remark = "; the request is kept, so it runs again only if it is redriven by its id" if kept else ""
     return _wrong(command, f"it can no longer be cancelled{remark}")

@@ -318,6 +318,8 @@ class Redo(NamedTuple):
     operation_id: str
     by: str
     note: str
+    unless_cancelled: bool = False
+    """Whether a request to cancel the command prevails."""
 
 
 class Tick(NamedTuple):

@@ -56,8 +56,10 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
     its ``on_end``.
     """
     for command in dict.fromkeys(changed):
-        if state.losses.by_number and _ends_unreported(state, command):
-            continue
+        if state.losses.by_number:
+            _settle_redo(state, command)
+            if _is_abandoned(state, command):
+                continue
         resumed = command.state in _WAITING and command.rows[-2].state in AT_REST
         if resumed and state.level >= LINKED_FOLLOW_UPS_LEVEL and (previous := _previous_follow_up(state, command)):
             # The command runs again, and its attempts may push the ending out of its history.
@@ -89,25 +91,20 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
             put_loss(state, replace(loss, number=state.losses.next_number, operation_id=follow_up.id))
 
 
-def _ends_unreported(state: OutboxState, command: CommandRecord) -> bool:
-    """Whether the command has come to rest and gets no follow-up. This also settles the loss after a redo.
-
-    The success of a redone command was reported the first time, unless another ending was reported since. The follow-up
-    of an abandoned command would carry a request from a lost transaction, whose numbers may since have been given to
-    somebody else.
-    """
-    if command.state not in AT_REST:
-        return False
-    loss = state.losses.by_id[Lost.EFFECT].get(name := command.operation_id)
+def _settle_redo(state: OutboxState, command: CommandRecord) -> None:
+    loss = state.losses.by_id[Lost.EFFECT].get(command.operation_id)
     if loss and command.state is CommandState.FAILED:  # Nothing else would tell the operator of a failed command.
         put_loss(state, replace(loss, status=LossStatus.OPEN))
     elif loss and command.state is CommandState.SUCCEEDED:
         drop_loss(state, loss)
-        on_end = state.on_end.get((command.resource, command.effect))
-        reported = [row.state for row in command.rows if on_end and row.state in on_end.states]
-        if set(reported[-2:]) == {CommandState.SUCCEEDED}:
-            return True
-    return bool(command.cancel_ns) and state.losses.status(Lost.ROW, name) is LossStatus.ABANDONED
+
+
+def _is_abandoned(state: OutboxState, command: CommandRecord) -> bool:
+    """Such a command gets no follow-up. It would carry a request from a lost transaction, whose numbers may since have
+    been given to somebody else.
+    """
+    is_cancelled = command.state in AT_REST and bool(command.cancel_ns)
+    return is_cancelled and state.losses.status(Lost.ROW, command.operation_id) is LossStatus.ABANDONED
 
 
 def _report(
@@ -186,12 +183,17 @@ def overtaken_by(state: OutboxState, command: CommandRecord) -> str:
 
 def has_newer_ending(state: OutboxState, command: CommandRecord) -> bool:
     """Whether this is a follow-up whose target has, or will get, a newer ending of the same command."""
-    origin = state.commands.get(origin_of(command) or "")
+    if (origin := state.commands.get(origin_of(command) or "")) is None:
+        return False
+    on_end = state.on_end.get((origin.resource, origin.effect))
+    is_lost = state.losses.status(Lost.EFFECT, origin.operation_id) in (LossStatus.OPEN, LossStatus.REDOING)
+    if is_lost and on_end and CommandState.SUCCEEDED in on_end.states:
+        return True  # The redone command gets a new follow-up, which comes after its effect and has its new result.
     return any(
         not 0 < each.index <= command.index
         and each.state not in _UNDELIVERED
         and state.losses.status(Lost.EFFECT, each.operation_id) is not LossStatus.OPEN
-        for _, each in (follow_ups_of(state, origin) if origin else ())
+        for _, each in follow_ups_of(state, origin)
     )
 
 

@@ -10,7 +10,7 @@ from ...raft.core.entry import Entry
 from .bookkeeping import begin_change, drop_loss, is_current, put_loss
 from .codec import Abandon, Cancel, Losses, Redo
 from .command_state import CommandState
-from .follow_ups import find_command, follow_ups_of
+from .follow_ups import find_command, follow_ups_of, has_newer_ending
 from .loss_table import CommandLoss, LossStatus, Lost
 from .operator_requests import apply_cancel, run_again
 from .record import CommandRecord
@@ -70,7 +70,13 @@ def apply_redo(state: OutboxState, entry: Entry, redo: Redo) -> list[CommandReco
     loss = state.losses.by_id[Lost.EFFECT].get(redo.operation_id)
     if loss is None or (command := state.commands[redo.operation_id]).state not in TRANSITIONS[Trigger.REDO]:
         return []
+    if redo.unless_cancelled and command.cancel_ns:
+        return []
     put_loss(state, replace(loss, status=LossStatus.REDOING))
+    for _, follow_up in follow_ups_of(state, command):
+        replaced = state.losses.by_id[Lost.EFFECT].get(follow_up.operation_id)
+        if replaced and replaced.status is LossStatus.OPEN and has_newer_ending(state, follow_up):
+            put_loss(state, replace(replaced, status=LossStatus.ACCEPTED))
     state.losses.changed_ns = entry.time_ns
     revive(state, command)
     begin_change(state, command)

@@ -13,6 +13,7 @@ from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_ent
 from .command_state import CommandState
 from .corrections import correct_result
 from .follow_ups import overtaken_by
+from .loss_table import LossStatus, Lost
 from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
 from .revival import amend, dismiss, may_be_revived, revive
@@ -57,7 +58,8 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
 
 def would_keep_cancel(state: OutboxState, command: CommandRecord) -> bool:
     """Whether the command is at rest but could run again, so that it would record a request to cancel it."""
-    could_run = command.state in (_IN_DOUBT, _DEAD) or may_be_revived(command)
+    awaits_redo = state.losses.status(Lost.EFFECT, command.operation_id) is LossStatus.OPEN
+    could_run = command.state in (_IN_DOUBT, _DEAD) or may_be_revived(command) or awaits_redo
     return could_run and not command.cancel_ns and state.level >= AMENDMENT_LEVEL
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from ...base.levels import DOUBT_LEVEL, FAILED_FOLLOW_UPS_LEVEL
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
+from .bookkeeping import expand
 from .command_state import CommandState
 from .on_end import is_follow_up_id
 from .record import TERMINAL, CommandRecord
@@ -60,7 +61,7 @@ def revive(state: OutboxState, command: CommandRecord) -> None:
 
 
 def amend(state: OutboxState, entry: Entry, command: CommandRecord, **fields: object) -> None:
-    """Set any fields of an expanded command but its state.
+    """Set any fields of a command but its state.
 
     No row is added to the history, where it would look like another ending.
     """
@@ -70,6 +71,7 @@ def amend(state: OutboxState, entry: Entry, command: CommandRecord, **fields: ob
         state.ended.append(command)
     if state.captures.active:
         state.captures.keep(command)
+    expand(state, command)
     backlog, is_pending = state.backlogs[command.resource], command.state not in TERMINAL
     backlog.count(command, -is_pending)
     before = command_hash_sum(command)

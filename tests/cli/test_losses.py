@@ -63,11 +63,18 @@ def test_shortened_list_says_how_to_continue(cluster: Cluster) -> None:
 
 
 def test_redo_prints_what_runs_again_and_what_does_not(cluster: Cluster) -> None:
-    cluster.tap.served["cluster.redo"] = lambda _: {"redone": 3, "commands": ["a"], "skipped": 2}
+    cluster.tap.served["cluster.redo"] = lambda _: {
+        "redone": 3,
+        "commands": ["a"],
+        "skipped": 2,
+        "behind_scheduled": ["a"],
+    }
     assert cli(cluster, "redo", "ledger", "a", "b", "--note", "failover").stdout.splitlines() == [
         "runs again: a",
         "and 2 more",
-        "skipped: 2 with a lost row or a newer follow-up; see fencepost cluster losses ledger",
+        "waits for a scheduled command of its lane: a",
+        "to let it run now, cancel the scheduled command, and submit that again under a new id",
+        "skipped: 2 with a lost row, a cancellation or a newer follow-up; see fencepost cluster losses ledger",
     ]
     (sent,) = cluster.tap.sent("cluster.redo")
     assert (sent["resource"], list(sent["ids"]), sent["note"]) == ("ledger", ["a", "b"], "failover")

@@ -72,7 +72,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "ScopeList": ("`scope list`", "`items`, each like Scope"),
     "ScopeResignation": ("`scope resign`", "scope, holder, token, dry_run"),
     "ClusterAccept": ("`cluster accept`", "accepted, forgotten, unfinished, commands"),
-    "ClusterRedo": ("`cluster redo`", "redone, commands, skipped"),
+    "ClusterRedo": ("`cluster redo`", "redone, commands, skipped, behind_scheduled"),
     "LossList": ("`cluster losses`", "items, next_after"),
     "ClusterUpgrade": ("`cluster upgrade`", "previous_level, feature_level, dry_run"),
     "Token": ("`token create`", "name, roles, token"),

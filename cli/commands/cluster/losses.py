@@ -32,7 +32,7 @@ _note_option = click.option("--note", default="", help="The reason, for the log 
 )
 @click.argument("name", default="", metavar="[NAME]")
 @click.option("--lost", type=click.Choice(["row", "cancellation", "effect"]), help="Only this kind of loss.")
-@click.option("--accepted", is_flag=True, help="Also list the losses that were accepted.")
+@click.option("--accepted", is_flag=True, help="Also list the losses that were accepted or are being redone.")
 @click.option(
     "-n", "--limit", type=click.IntRange(1), help=f"At most this many. Default: {TABLE_ROWS} in a table, otherwise all."
 )
@@ -81,6 +81,7 @@ def _note(row: LostCommand) -> str:
         "may have been applied": row.may_have_been_applied,
         f"follow-up of {row.follows}": row.follows,
         "its row is lost too": row.row_lost and row.lost != "row",
+        "asked to be cancelled": row.cancel_asked and row.lost == "effect",
         "accepted": row.accepted,
     }
     return ", ".join(note for note, applies in notes.items() if applies)
@@ -90,8 +91,8 @@ def _note(row: LostCommand) -> str:
     examples=("fencepost cluster redo ledger --note 'failover at 03:10'", "fencepost cluster redo ledger -o json"),
     short_help="Execute the commands again whose effects a resource has lost.",
     help="Execute the commands again that had succeeded, and whose effects RESOURCE has lost. Each keeps its id and "
-    "goes to the end of its lane. Unless you give its ID, a command is skipped if its row is lost too, or if it is "
-    "a follow-up that a newer one has replaced.",
+    "goes to the end of its lane. Unless you give its ID, a command is skipped if its row is lost too, if it was "
+    "to be cancelled, or if it is a follow-up that a newer one replaces.",
 )
 @click.argument("resource", shell_complete=resource_names)
 @click.argument("ids", nargs=-1, metavar="[ID]...")
@@ -99,9 +100,12 @@ def _note(row: LostCommand) -> str:
 def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> None:
     body = session.ask(RedoEffects(resource, ids, note))
     lines = _id_lines("runs again", body.commands, body.redone)
+    lines += [f"waits for a scheduled command of its lane: {each}" for each in body.behind_scheduled]
+    if body.behind_scheduled:
+        lines.append("to let it run now, cancel the scheduled command, and submit that again under a new id")
     if body.skipped:
         which = suggested("cluster losses", resource)
-        lines.append(f"skipped: {body.skipped:,} with a lost row or a newer follow-up; see {which}")
+        lines.append(f"skipped: {body.skipped:,} with a lost row, a cancellation or a newer follow-up; see {which}")
     session.render.show_text("ClusterRedo", to_wire(body), lines or ["there is nothing to redo"])
 
 

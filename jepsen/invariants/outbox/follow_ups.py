@@ -94,9 +94,6 @@ class OneFollowUp(Property):
             on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
             if on_end is None or operation.state is state or operation.state not in on_end.states:
                 continue
-            reported = [row.state for row in operation.history if row.state in on_end.states]
-            if reported[-2:] == 2 * [CommandState.SUCCEEDED]:
-                continue  # The success of a redone command was reported the first time.
             if operation.cancel_ns and machine.losses.status(Lost.ROW, operation.operation_id) is LossStatus.ABANDONED:
                 continue
             own = [each for each in created if each.command_id == operation.operation_id]

@@ -379,6 +379,8 @@ def _is_outdated(operation_id: str, replay: Replay) -> bool:
 def _is_repaired_by(made: object, operation: CommandRecord, replay: Replay) -> bool:
     losses, name = replay.machine.losses, operation.operation_id
     if isinstance(made, Redo):
+        if made.unless_cancelled and operation.cancel_ns:
+            return False
         return losses.status(Lost.EFFECT, name) in (LossStatus.OPEN, LossStatus.ACCEPTED)
     return isinstance(made, Abandon) and losses.status(Lost.ROW, name) is LossStatus.OPEN
 
@@ -397,6 +399,8 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     if was.state is CommandState.DISPATCHED:
         return doubtful if level >= DOUBT_LEVEL and was.token != made.token else unwanted
     if level >= AMENDMENT_LEVEL and (was.state in ("in-doubt", "dead") or _may_be_sent_again(operation, replay)):
+        return unwanted
+    if was.state not in _FREE and replay.machine.losses.status(Lost.EFFECT, made.operation_id) is LossStatus.OPEN:
         return unwanted
     if was.state not in _FREE:
         return unwanted if made.also_in_doubt and was.state is CommandState.IN_DOUBT else was

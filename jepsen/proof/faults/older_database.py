@@ -222,7 +222,7 @@ class OlderDatabase:
         self._world.run_for(WATCH_NS)
         self._world.elect()
         require(not reports_disagreement(self._world), "health still reports a loss that was accepted")
-        left = [each for each in self._listed() if each["row_lost"] or not each["follows"]]
+        left = [each for each in self._listed() if each["row_lost"] or not (each["follows"] or each["cancel_asked"])]
         require(not left, f"these losses are left after the remedy: {left}")
 
     def work_on(self) -> None:

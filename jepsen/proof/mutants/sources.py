@@ -72,7 +72,7 @@ MUTANTS = (
     _mutant("the command of a lost row starts", step._command_due, "loss.status is LossStatus.OPEN", "False"),
     _mutant("an accepted command stays held", DispatchQueue.reconsider, "min(before, RECONSIDERED_MAX)", "0"),
     _mutant("an acceptance does not cancel", RepairCalls._accept, "is_row and request.cancel", "False"),
-    _mutant("an abandoned command gets a follow-up", follow_ups._ends_unreported, "bool(command.cancel_ns)", "False"),
+    _mutant("an abandoned command gets a follow-up", follow_ups._is_abandoned, "bool(command.cancel_ns)", "False"),
     _mutant("an effect that is lost without an error is overlooked", LedgerCheck.succeeded, "due = 2", "due = 0"),
     _mutant(
         "a lost connection starts no check of the ledgers",
@@ -80,7 +80,18 @@ MUTANTS = (
         "session.ledger_check.require()",
         "pass",
     ),
-    _mutant("the effect of a lost row is redone", RepairCalls._redo, "name in machine.losses.by_id[Lost.ROW]", "False"),
-    _mutant("a lane is redone out of order", RepairCalls._redo, "= command.lane_position", "= -command.lane_position"),
-    _mutant("a redone success is reported again", follow_ups._ends_unreported, "return True", "pass"),
+    _mutant(
+        "the effect of a lost row is redone",
+        RepairCalls._redo,
+        "command.operation_id in machine.losses.by_id[Lost.ROW]",
+        "False",
+    ),
+    _mutant("a lane is redone out of order", RepairCalls._redo, ": command.lane_position", ": -command.lane_position"),
+    _mutant(
+        "a redone success is not reported",
+        follow_ups.create_follow_ups,
+        "if state.losses.by_number:",
+        "if command.state is CommandState.SUCCEEDED and state.losses.status(Lost.EFFECT, command.operation_id):\n"
+        "            _settle_redo(state, command)\n            continue\n        if state.losses.by_number:",
+    ),
 )

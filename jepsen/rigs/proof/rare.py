@@ -209,7 +209,7 @@ RARE = {
     "a lost connection starts no check of the ledgers": _OLDER_SOURCE,
     "the effect of a lost row is redone": _OLDER_SOURCE,
     "a lane is redone out of order": _OLDER_SOURCE,
-    "a redone success is reported again": _OLDER_SOURCE,
+    "a redone success is not reported": _OLDER_SOURCE,
     "an effect that is lost without an error is overlooked": _features("resource.restored", level=6, think_ms=300),
     "endings are not kept": _KEPT._replace(settings={**_KEPT.settings, "resources": "ledger", "failing": 0.3}),
     "a restore does not report the rows that it lost": _KEPT._replace(settings={**_KEPT.settings, "keep_rows": 0}),

@@ -66,9 +66,8 @@ class RepairCalls:
         self._check_name(request.name)
         table, limit = self._machine.losses, min(max(request.limit, 1), LISTED_MAX)
         losses, last = next(table.pages(EXAMINED_MAX, request.after), ([], 0))
-        shown = (LossStatus.OPEN, LossStatus.ACCEPTED, LossStatus.ABANDONED) if request.accepted else (LossStatus.OPEN,)
         losses = [each for each in losses if request.name in ("", each.name) and request.lost in ("", each.lost)]
-        losses = [each for each in losses if each.status in shown]
+        losses = [each for each in losses if request.accepted or each.status is LossStatus.OPEN]
         last = losses[limit - 1].number if len(losses) > limit else last
         return LossPage(list(map(self._listed, losses[:limit])), last if last + 1 < table.next_number else 0)
 
@@ -85,8 +84,9 @@ class RepairCalls:
             follows=origin_of(command),
             row_lost=row is not None,
             held=row is LossStatus.OPEN and command.state not in TERMINAL,
-            accepted=loss.status is not LossStatus.OPEN,
+            accepted=loss.status in (LossStatus.ACCEPTED, LossStatus.ABANDONED),
             may_have_been_applied=command.state is not CommandState.SUCCEEDED and self._may_have_been_applied(command),
+            cancel_asked=bool(command.cancel_ns),
         )
 
     @serves(AcceptLoss)
@@ -168,26 +168,31 @@ class RepairCalls:
         )
 
     def _redo(self, request: RedoEffects) -> _Repair[Redone]:
-        machine, named, positions, skipped = self._machine, set(request.ids), dict[str, int](), 0
+        machine, named, chosen, skipped = self._machine, set(request.ids), list[CommandRecord](), list[str]()
         for losses in self._open(request.resource, named):
             for command in [self._command(each) for each in losses if each.lost is Lost.EFFECT]:
-                name = command.operation_id
-                if named or not (name in machine.losses.by_id[Lost.ROW] or has_newer_ending(machine, command)):
-                    positions[name] = command.lane_position
+                is_unwanted = command.cancel_ns or command.operation_id in machine.losses.by_id[Lost.ROW]
+                if named or not (is_unwanted or has_newer_ending(machine, command)):
+                    chosen.append(command)
                 else:
-                    skipped += 1
+                    skipped.append(command.operation_id)
             yield []
-        ids = sorted(positions, key=positions.__getitem__)
+        chosen.sort(key=lambda command: command.lane_position)
+        scheduled_lanes = machine.backlogs[request.resource].scheduled_lanes
+        late = [each.operation_id for each in chosen if each.lane in scheduled_lanes]
+        ids = [each.operation_id for each in chosen]
         for first in range(0, len(ids), NAMED_AT_ONCE):
             part, rows = ids[first : first + NAMED_AT_ONCE], machine.losses.by_id[Lost.ROW]
-            # To name a command is to choose that it runs, even if its row is lost.
-            chosen = [
+            # To name a command is to choose that it runs, even if its row is lost or it was to be cancelled.
+            accepted = [
                 Losses(Lost.ROW, rows[name].name, LossStatus.ACCEPTED, [name])
                 for name in part
                 if named and name in rows
             ]
-            yield [*chosen, *(Redo(name, request.by, request.note) for name in part)]
-        return Redone(len(ids), ids[:LISTED_MAX], skipped)
+            yield [*accepted, *(Redo(name, request.by, request.note, not named) for name in part)]
+        # A redo has settled the lost follow-ups of its own command, so those are not left for the operator.
+        left = sum(machine.losses.status(Lost.EFFECT, name) is LossStatus.OPEN for name in skipped)
+        return Redone(len(ids), ids[:LISTED_MAX], left, late[:LISTED_MAX])
 
     def _open(self, name: str, ids: set[str] | None = None) -> Iterator[list[CommandLoss]]:
         """The open losses of a source or a resource, or of all, in pages. ``ids`` selects accepted ones too."""

@@ -1,6 +1,7 @@
 """What the cluster names, holds back and repairs when one side has gone back in time."""
 
 import asyncio
+import itertools
 import json
 
 import pytest
@@ -9,9 +10,10 @@ from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
-from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Retention
+from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Redo, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.on_end import OnEnd
 from fencepost.resources.common.outcomes import again, failed
 from fencepost.runtime.sources.restoration import Restoration
 
@@ -157,21 +159,62 @@ def test_redo_that_fails_leaves_the_loss_open(shop):
     assert (shop.executions()["lost"], causes(shop)) == (1, [])
 
 
-@pytest.mark.parametrize("fails_first", [False, True])
-def test_redone_command_reports_its_success_only_once(shop, fails_first):
+@pytest.mark.parametrize("target", ["db", "mail"])
+def test_redone_command_reports_its_new_result_and_not_the_lost_one_again(shop, target):
+    numbers, reported = itertools.count(1), []
     shop.kill("n1")
-    shop.on_end = {("db", "credit"): shop.on_end["cards", "credit"]._replace(resource="mail", states=("succeeded",))}
+    shop.on_end = {("db", "credit"): OnEnd(target, "report", ("succeeded",))}
+    shop.resources["db"].inner._effects["credit"] = lambda _: b"%d" % next(numbers)
+    shop.resources[target].inner._effects["report"] = lambda each: (
+        reported.append(json.loads(each.payload)["result"]) or b"0"
+    )
     shop.work()
     shop.order("back")
     lose(shop)
-    assert shop.refused() == {"back": "EFFECT_LOST"}
-    if fails_first:
-        shop.resources["db"].inner._apply = lambda *_: failed("no such order")
-        shop.call("cluster.redo", resource="db")
-        del shop.resources["db"].inner._apply
-    shop.call("cluster.redo", resource="db")
+    assert (reported, shop.refused()) == ([1], {"back": "EFFECT_LOST"})
+    assert shop.call("cluster.redo", resource="db").value == {
+        "redone": 1,
+        "commands": ["back"],
+        "skipped": 0,
+        "behind_scheduled": [],
+    }
     shop.work()
-    assert (shop.executions()["back"], shop.settlements("back"), shop.findings()) == (1, 1, [])
+    assert (reported, shop.executions()["back"], shop.findings()) == ([1, 2], 1, [])
+
+
+def test_cancellation_of_a_command_whose_effect_is_lost_holds_until_it_is_named(shop):
+    shop.order("unwanted")
+    lose(shop)
+    assert "it is redone only by its id" in shop.call("command.cancel", id="unwanted").final.error.message
+    assert [each["cancel_asked"] for each in shop.call("cluster.losses").value["commands"]] == [True]
+    assert shop.call("cluster.redo", resource="db").value["skipped"] == 1
+    propose(shop.node("n1").loop, Redo("unwanted", "", "listed before the cancellation", unless_cancelled=True))
+    shop.work()
+    assert shop.executions()["unwanted"] == 0
+    shop.call("cluster.redo", resource="db", ids=["unwanted"])
+    assert (shop.executions()["unwanted"], shop.findings()) == (1, [])
+
+
+def test_cancellation_in_the_source_keeps_a_lost_effect_from_being_redone(shop):
+    shop.order("unwanted")
+    lose(shop)
+    shop.database.cancel("unwanted", in_time=False)
+    shop.work()
+    assert shop.call("cluster.redo", resource="db").value["skipped"] == 1
+    shop.call("cluster.accept", name="db")
+    assert (shop.executions()["unwanted"], shop.findings()) == (0, [])
+
+
+def test_redo_names_a_command_that_waits_behind_a_scheduled_one(shop):
+    shop.order("grant")
+    shop.order("expire", in_s=3600)
+    shop.order("other", lane="bob")
+    lose(shop)
+    assert shop.call("cluster.redo", resource="db").value["behind_scheduled"] == ["grant"]
+    [listed] = shop.call("cluster.losses", accepted=True).value["commands"]
+    assert (listed["id"], listed["state"], listed["accepted"]) == ("grant", "committed", False)
+    shop.call("command.cancel", id="expire")
+    assert (shop.executions()["grant"], shop.losses(accepted=True)) == (1, [])
 
 
 @pytest.mark.parametrize("restart", [False, True])
