@@ -158,7 +158,9 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
         message = "the state machine's commands, and the follow-ups behind them, wait for a higher feature level"
         yield found(Severity.DEGRADED, "stalled", message, "fencepost cluster upgrade")
     for name in facts.overbooked:
-        message = "proposals are refused, because its scheduled commands have reached their limit"
+        message = (
+            "proposals are refused, because its scheduled commands, or those behind them, have reached their limit"
+        )
         remedy = "raise the resource's limit, or end some of them with:  fencepost command cancel ID"
         yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy)
     if facts.catching_up:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import chain
+from typing import NamedTuple
 
 from ..state.backlog import Backlog
 from ..state.backlog_limits import LIMITS_IN_ALL, Limits
@@ -61,8 +62,18 @@ class _Room:
 
 _Reservation = dict[_Pool, _Room]
 
-Demand = Mapping[tuple[str, str, bool], tuple[int, int]]
-"""The commands and bytes that a proposal is expected to enqueue, by resource, effect and whether they are scheduled."""
+
+class Fed(NamedTuple):
+    """A sort of command that a proposal enqueues."""
+
+    resource: str
+    effect: str
+    is_scheduled: bool
+    has_lane: bool
+
+
+Demand = Mapping[Fed, tuple[int, int]]
+"""The commands and bytes that a proposal is expected to enqueue."""
 
 
 class Admission:
@@ -154,19 +165,20 @@ class Admission:
         """As :meth:`admit`, for proposals. One passes if each resource that it feeds has any room left."""
         reservation: _Reservation = {}
         refusals: dict[int, str] = {}
-        found: dict[tuple[str, str, bool], tuple[str, _Room, str]] = {}
+        found: dict[Fed, tuple[str, _Room, str]] = {}
         for key in dict.fromkeys(chain.from_iterable(demands)):
-            name, kind = key[0] if self._limits(key[0]) else UNDEFINED, _SCHEDULED if key[2] else _DUE
+            name = key.resource if self._limits(key.resource) else UNDEFINED
+            kind = _SCHEDULED if key.is_scheduled else _DUE
             room = reservation.setdefault((name, kind), self._room(name, kind))
-            found[key] = name, room, self._target_reason(key[:2])
+            found[key] = name, room, self._target_reason(key[:2]) or self._behind_reason(key)
         for position, demand in enumerate(demands):
             for key in demand:
                 name, room, reason = found[key]
                 if reason or room.taken >= room.commands or room.taken_bytes >= room.payload_bytes:
-                    refusals[position] = reason or self._reason(key[0], _SCHEDULED if key[2] else _DUE, room)
+                    refusals[position] = reason or self._reason(key[0], _SCHEDULED if key.is_scheduled else _DUE, room)
                     self.refused[name] += 1
                     self.refused_ns[self.full_target(key[:2]) or name] = now_ns
-                    if key[2] and name != UNDEFINED:
+                    if name != UNDEFINED and (key.is_scheduled or self._behind_reason(key)):
                         self._overbooked.add(name)
                     break
             else:
@@ -176,9 +188,17 @@ class Admission:
                     room.taken_bytes += payload_bytes
         return self._reserve(keys, reservation, refusals)
 
+    def _behind_reason(self, fed: Fed) -> str:
+        """A proposal's lane is known only once it is applied, so any command with a lane may land behind."""
+        if not fed.has_lane or fed.is_scheduled or self._share(fed.resource, _BEHIND) < 1:
+            return ""
+        return self._reason(fed.resource, _BEHIND, self._room(fed.resource, _BEHIND))
+
     def overbooked(self) -> list[str]:
         """The resources whose scheduled commands keep proposals out. Unlike a backlog, these may stay for months."""
-        self._overbooked = {name for name in self._overbooked if self.scheduled_share(name) >= 1}
+        self._overbooked = {
+            name for name in self._overbooked if max(self.scheduled_share(name), self._share(name, _BEHIND)) >= 1
+        }
         return sorted(self._overbooked)
 
     def _reserve(self, keys: Sequence[object], reservation: _Reservation, refusals: dict[int, str]) -> dict[int, str]:
@@ -227,7 +247,7 @@ class Admission:
                 break
             effect = (on_end.resource, on_end.effect)
             beyond = self.demand_of_endings(on_end.effect) if on_end.resource == MACHINE else ()
-            for name in (on_end.resource, *(key[0] for key in beyond)):
+            for name in (on_end.resource, *(each.resource for each in beyond)):
                 room = self._due_room(name)
                 if room.commands <= 0 or room.payload_bytes <= 0:
                     return name

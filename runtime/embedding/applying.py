@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
 
-from ...base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageError
+from ...base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageCorrupt, StorageError
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...base.values import encodable
@@ -58,7 +58,8 @@ _DIGEST_VERSION = 1
 class ProposalApplier(Generic[C, R]):
     """Decodes, deduplicates and applies proposals."""
 
-    _passed_on: tuple[type[Exception], ...] = (StorageError,)
+    _disk_errors: tuple[type[Exception], ...] = (StorageError,)
+    _passed_on = _disk_errors
     """The exceptions from ``apply`` that do not mean that the program fails on the command."""
 
     def __init__(
@@ -196,7 +197,7 @@ class ProposalApplier(Generic[C, R]):
                 context = ApplyContext(entry.index, entry.term, entry.time_ns, version)._continuing(self.enqueued)
                 self._machine.migrate(context)
                 self.enqueued = context._close()
-        except (StorageError, OSError):
+        except self._disk_errors:
             raise
         except Exception as error:
             what = f"the migration to version {version} failed at entry {entry.index}"
@@ -217,7 +218,10 @@ class ProposalApplier(Generic[C, R]):
                 self.enqueued = context._close()
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
-        except self._passed_on:
+        except self._passed_on as error:
+            if isinstance(error, StorageCorrupt):  # The entry itself may be the cause, and then every node stops here.
+                error.message += f" (at entry {entry.index})"
+                error.args = (error.message,)
             raise
         except Exception as error:
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")

@@ -36,6 +36,7 @@ from .envelope import Delivery, Status, decode_result, encode_envelope
 FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
 """An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""
 BATCH_LIMIT = 128
+_IF_REFUSED = "correct on_end, or correct apply under a new version of the machine"
 _FORGOTTEN_AT_ONCE = 4 * BATCH_LIMIT
 _NEVER_AGAIN = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 _RESULT = b"null"
@@ -102,7 +103,7 @@ class _Sink(ProposalSink):
             elif result.status == Status.INVALID:
                 self.end([key], failed(result.detail, final=True))
             else:
-                self.end([key], again(f"the machine refused it: {result.detail}"))
+                self.end([key], again(f"the machine refused it: {result.detail}; {_IF_REFUSED}"))
 
     def refused(self, keys: Sequence[Attempt], code: str, leader: str) -> None:
         self.end(keys, BEHIND)

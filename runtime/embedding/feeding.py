@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...outbox.service.admission import Demand
+from ...outbox.service.admission import Demand, Fed
 from ...outbox.state.codec import Enqueued
 
 EFFECTS_MAX = 64
@@ -22,10 +22,10 @@ class Feeds(dict[type | str, Demand]):
     """
 
     def learn(self, kind: type | str, enqueued: Sequence[Enqueued]) -> None:
-        latest: dict[tuple[str, str, bool], tuple[int, int]] = {}
+        latest: dict[Fed, tuple[int, int]] = {}
         for each in enqueued:
             if not each.cancels:
-                key = each.resource, each.effect, each.not_before_ns > each.time_ns
+                key = Fed(each.resource, each.effect, each.not_before_ns > each.time_ns, bool(each.lane))
                 count, size = latest.get(key, (0, 0))
                 latest[key] = count + 1, size + len(each.payload)
         if latest:

@@ -10,6 +10,7 @@ from typing import Any, Generic, Protocol, TypeVar, get_type_hints, runtime_chec
 
 import msgspec
 
+from ...base.errors import StorageError
 from ...outbox.state.codec import Enqueued
 
 C_contra = TypeVar("C_contra", contravariant=True)
@@ -98,6 +99,8 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
     The node calls all methods except :meth:`view` on one thread of their own. An exception stops the node, except where
     a method says otherwise. Raise :class:`OSError` or :class:`StorageError` if the disk is full or has failed.
     """
+
+    _disk_errors: tuple[type[Exception], ...] = (StorageError, OSError)
 
     @abstractmethod
     def open(self) -> Iterable[bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -84,7 +85,10 @@ class Script:
             raise
         except Exception as raised:
             error = (raised.__cause__ or raised) if isinstance(raised, CannotApply) else raised
-            if isinstance(error, ProposalRejected) and self.on_disk and not self._migration(number):
+            # A statement that a machine may never run, such as one with random(), is rejected too. That is no answer
+            # of the application's.
+            is_forbidden = isinstance(error.__cause__, sqlite3.NotSupportedError)
+            if isinstance(error, ProposalRejected) and self.on_disk and not (is_forbidden or self._migration(number)):
                 return {REJECTED: repr(error.message)}
             raise StateMachineFaulty(f"{self.name(number)} raised {error!r}") from error
         raise StateMachineFaulty(f"{self.name(number)} was applied, but {verdict.detail}")

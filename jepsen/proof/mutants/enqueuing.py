@@ -20,8 +20,8 @@ MUTANTS = (
     _mutant(
         "a rolled-back change keeps its commands",
         ProposalApplier._apply,
-        "except self._passed_on:",
-        "except self._passed_on:\n        self.enqueued = context._close()",
+        "except self._passed_on as error:",
+        "except self._passed_on as error:\n        self.enqueued = context._close()",
     ),
     _mutant("a change's commands are queued in reverse", enqueued.add_enqueued, "in enqueued:", "in enqueued[::-1]:"),
     _mutant("a command with a used id is dropped", enqueued.apply_place, "known.is_command(", "bool("),

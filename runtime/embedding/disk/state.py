@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
-from ....base.errors import NotFound, ProposalRejected, SnapshotFailed, StorageError
+from ....base.errors import NotFound, ProposalRejected, SnapshotFailed
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.plain_log import PlainLog
@@ -52,12 +52,13 @@ class DiskState(ProposalApplier[C, R]):
 
     _machine: DiskStateMachine[C, R]
     _home: Home
-    _passed_on = (StorageError, OSError, ProposalRejected)
 
     def __init__(
         self, machine: DiskStateMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
     ) -> None:
         super().__init__(machine, commands, results, skipped)
+        self._disk_errors = machine._disk_errors
+        self._passed_on = (*self._disk_errors, ProposalRejected)
         self.name = type(machine).__name__ if type(machine).__str__ is object.__str__ else str(machine)
         self.position = Position()
         """The last entry that has reached the machine, as far as this process has followed the log."""

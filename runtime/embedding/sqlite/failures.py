@@ -44,6 +44,13 @@ def storage_failure(error: BaseException, path: Path) -> StorageError:
     if code == sqlite3.SQLITE_FULL:
         remedy = f"free space in {path.parent} and in the directory for temporary files, then start the node again"
         return StorageFull(f"no space left while writing {path}", next_step=remedy)
+    if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT_VTAB:
+        # SQLite reports a damaged index in the same way as one that the application has not kept up to date.
+        remedy = (
+            "if every node stops at this entry, give each skip_entries with its index, and add a migration that "
+            f"rebuilds the full-text index; otherwise {MOVE_AWAY}"
+        )
+        return StorageCorrupt(f"a virtual table in {path} does not match its rows", next_step=remedy)
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
         return damaged(path, error)
     if code == sqlite3.SQLITE_BUSY:

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, closing
 from pathlib import Path
 from typing import TypeVar
 
-from ....base.errors import ConfigurationError, ProposalRejected
+from ....base.errors import ConfigurationError, ProposalRejected, StorageError
 from ..protocols import ApplyContext, DiskStateMachine
 from . import files
 from .connection import Connection
@@ -49,6 +49,10 @@ class SqliteMachine(DiskStateMachine[C, R]):
     """
 
     _database: Database
+
+    # Only SQLite touches the machine's files. An OSError comes from the application, for example from a date that is
+    # out of range, and so it happens on every node.
+    _disk_errors = (StorageError,)
 
     def __init__(
         self,

@@ -145,8 +145,8 @@ class Writer(Connection):
         if name.startswith(OWN_PREFIX) or detail.lower().startswith(OWN_PREFIX):
             return refused(f"a name that starts with {OWN_PREFIX}", "those tables are fencepost's own")
         if action == sqlite3.SQLITE_DROP_TABLE and name in self._children:
-            why = f"that could silently delete rows of {self._children[name]}, which refers to it; drop that one first"
-            return refused(f"dropping {name}", why)
+            why = f"that could silently delete rows of {self._children[name]}, which refers to it"
+            return refused(f"dropping {name}", f"{why}; to keep them, copy both tables, and drop that one first")
         if action == sqlite3.SQLITE_READ:
             is_local = name in _LOCAL_TABLES or (name, detail) == ("sqlite_master", "rootpage")
             # SQLite itself reads its catalogue to change it.

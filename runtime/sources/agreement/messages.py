@@ -99,7 +99,7 @@ class Messages:
         if (found := refuse.disagreement) is None:
             return self.refusal(refuse)
         other, stamp = "a newer copy of this data directory", refuse.source.stamp or Stamp()
-        first = "use that directory if you have it"
+        first = "use that directory if you have it, unless it is an old copy that ran by mistake"
         if found.seen_incarnation > self.log.owner.incarnation:
             first = "use that directory if it has replaced this one"
             other = "another data directory, such as a restored copy, or by fencepost dev without one"

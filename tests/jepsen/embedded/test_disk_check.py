@@ -294,6 +294,12 @@ def test_the_sqlite_machine_passes_with_a_migration():
     check(in_sqlite, earlier={1: EXAMPLES}, other_processes=True)
 
 
+def test_a_statement_that_every_node_would_refuse_is_not_taken_for_a_rejection():
+    trigger = "CREATE TRIGGER noted AFTER INSERT ON stock BEGIN UPDATE stock SET note = datetime('now'); END"
+    with pytest.raises(StateMachineFaulty, match=r"command 1 raised .*CURRENT_TIMESTAMP"):
+        check(partial(in_sqlite, migrations=["ALTER TABLE stock ADD note", trigger]))
+
+
 def test_a_migration_that_reads_the_date_is_found():
     with pytest.raises(StateMachineFaulty, match="date, after the migration to version 2 state"):
         check(partial(in_sqlite, migrations=[stamp]), earlier={1: EXAMPLES}, other_processes=True)

@@ -172,6 +172,20 @@ async def test_scheduled_commands_that_keep_proposals_out_are_reported():
         assert (await shop.causes(), await (await shop.command(Pay("bob"))).result()) == ([], "paid bob")
 
 
+@simulated
+async def test_proposals_cannot_pile_up_commands_behind_a_scheduled_one():
+    async with (shop := Shop(max_pending=3)).running(1):
+        await shop.propose(Pay("ann", id="a", lane="l", in_s=10**7))
+        for name in ("bob", "cat", "dan"):
+            await shop.propose(Pay(name, lane="l"))
+            await eventually_async(lambda: not shop.state("n1").follow_ups)
+        with pytest.raises(Busy, match="behind the scheduled ones"):
+            await shop.propose(Pay("eve", lane="l"), timeout_s=1)
+        assert await shop.causes() == ["stalled"]
+        await shop.client.cancel("a")
+        assert (await (await shop.command(Pay("eve", lane="l"))).result(), await shop.causes()) == ("paid eve", [])
+
+
 @pytest.mark.slow
 async def test_an_invalid_command_blocks_a_lane_of_a_configured_resource_until_it_is_discarded():
     config = """
