@@ -139,8 +139,10 @@ class Cancellations:
             if self._service.is_archived(name):
                 await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
             if self._service.knows(name):
-                # A different command with the same id is left for the relay to refuse.
-                if not self._service.refusal(command) and (name in self.notes or not self._no_repeat(row)):
+                # If the database has lost the command with this id, its cancellation can only mean this row. Any other
+                # command with a known id is left for the relay to refuse.
+                is_settled = name in self.notes if self._no_repeat(row) else not self._service.refusal(command)
+                if is_settled:
                     done.append(row)
             elif name in self.notes:
                 try:

@@ -127,11 +127,11 @@ class Messages:
         if is_overtaken(self.log, key, found) and not needs_new_incarnation(self.log, key, found):
             return f"the resource is no longer defined, so run:  {accept}"
         way = f"stop the node or its application, and start it again after:  {self._recover(found)}"
-        first = "start the node on its latest data directory; if that is gone"
+        first = "start the node on its latest data directory; if that is gone, or if this is the latest"
         if self.node:
             way = f"stop the nodes, and run only on {self.node}:  {self._recover(found)}"
             way += "; then start that node, and add the others with empty directories"
-            first = "start the nodes on their latest data directories; if those are gone"
+            first = "start the nodes on their latest data directories; if those are gone, or if these are the latest"
         if found.seen_incarnation > self.log.owner.incarnation:
             first = "if the restored copy has replaced this cluster, stop this cluster; otherwise stop the copy"
         elif found.other is Other.LOG:

@@ -71,6 +71,16 @@ def test_new_row_with_the_number_and_the_content_of_a_lost_one_is_no_repeat(shop
     assert (shop.losses(), shop.refused()) == ([("row", "order-2")], {"order-2": "OPERATION_ID_REUSED"})
 
 
+def test_cancellation_of_a_new_row_with_the_id_of_a_lost_one_removes_that_row(shop):
+    lose(shop, "order-2", resource="mail")
+    shop.order("order-2", "mail", lane="bob", in_s=60)
+    shop.work()
+    assert shop.refused() == {"order-2": "OPERATION_ID_REUSED"}
+    shop.database.cancel("order-2", in_time=False)
+    shop.work()
+    assert shop.database.operation_ids() == []
+
+
 def test_row_is_missed_although_no_stamp_was_lost_with_it(shop):
     saved = shop.save_database()
     shop.order("gone", in_s=5)
