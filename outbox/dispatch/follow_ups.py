@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from ...base.errors import FencepostError
+from ...base.errors import FencepostError, NotLeader
 from ...base.levels import ENQUEUED_LEVEL, FOLLOW_UPS_LEVEL, IN_LANE_LEVEL, LINKED_FOLLOW_UPS_LEVEL
 from ...base.token import FencingToken
 from ..state.codec import Cancel, Definitions, Enqueue, Enqueued, OutboxEntry, Place
@@ -48,6 +48,8 @@ class FollowUps:
 
         Their commands must not end yet, because their follow-ups would be missing or out of order.
         """
+        self.level_is_rising = False
+        """Whether the cluster is new and raises its level by itself, so that ``blocked`` needs no operator."""
 
     @property
     def is_current(self) -> bool:
@@ -69,8 +71,10 @@ class FollowUps:
             if machine.level < level:
                 self.blocked[resource] = f"has an effect with {setting}, which needs feature level {level}"
                 # If the cluster is new and has not chosen its feature level yet, this call makes it raise the level.
-                with suppress(FencepostError):
+                try:
                     self._context.require_level(setting, level)
+                except FencepostError as error:
+                    self.level_is_rising = isinstance(error, NotLeader)
         if self.blocked and machine.level < FOLLOW_UPS_LEVEL:
             self._not_recorded()
             return

@@ -151,7 +151,7 @@ class ResourceSession:
         _LOG.info("resource active", **self._log_fields)
         return True
 
-    def block(self, reason: str, remedy: str) -> None:
+    def block(self, reason: str, remedy: str, *, warn: bool = True) -> None:
         self.blocked, self.last_error = (
             True,
             f"{reason}; {remedy}" if self._context.gate_closed else f"{reason}; run:  {remedy}",
@@ -161,7 +161,8 @@ class ResourceSession:
         self.enter(ActivationState.FENCING)
         self.dispatcher.suspend()
         self._cancel_timers()
-        _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
+        if warn:
+            _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
 
     def unblock(self) -> None:
         self.blocked, self.last_error = False, ""

@@ -207,7 +207,8 @@ class Tenure:
                 if not (session.blocked and session.last_error.startswith(closed.message)):
                     session.block(closed.message, closed.remedy)
             elif name in self._follow_ups.blocked and not session.blocked:
-                session.block(f"it {self._follow_ups.blocked[name]}", UPGRADE)
+                needs_operator = not self._follow_ups.level_is_rising
+                session.block(f"it {self._follow_ups.blocked[name]}", UPGRADE, warn=needs_operator)
             elif session.blocked and name not in self._follow_ups.blocked:
                 session.unblock()
 

@@ -7,6 +7,7 @@ from contextlib import aclosing
 from datetime import date
 
 import pytest
+from structlog.testing import capture_logs
 
 from fencepost import (
     Busy,
@@ -22,6 +23,7 @@ from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.envelope import Delivery, encode_envelope
+from fencepost.testing import Cluster
 
 from ....waiting import eventually_async
 from ..disk.support import simulated
@@ -34,6 +36,31 @@ async def waiting_ending(shop, attempts):
         lambda: [each for each in pending.get("state-machine", {}).values() if each.failures >= attempts], interval_s=1
     )
     return found[0]
+
+
+@simulated
+async def test_a_new_cluster_that_lacks_a_founder_raises_its_level_for_on_end_without_a_warning():
+    shop = Shop()
+    cluster = shop.cluster = Cluster(3, machine=shop.machine, outbox=shop.outbox)
+    with capture_logs() as logs:
+        await cluster.start("n1", "n2")
+        await cluster.leader()
+        async with cluster:
+            assert await (await shop.command(Pay("ann"))).result() == "paid ann"
+            assert await shop.causes() == []
+    assert [each for each in logs if each["event"] == "resource_blocked"] == []
+
+
+@pytest.mark.slow
+async def test_a_cluster_that_needs_an_upgrade_for_on_end_warns():
+    shop = Shop()
+    cluster = Cluster(1, machine=shop.machine, outbox=shop.outbox, config="")
+    file = cluster.config_file("n1")
+    file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 2"))
+    with capture_logs() as logs:
+        async with cluster:
+            blocked = await eventually_async(lambda: [each for each in logs if each["event"] == "resource_blocked"])
+    assert blocked[0]["reason"].endswith("fencepost cluster upgrade")
 
 
 @both
