@@ -1,7 +1,6 @@
 """The recipes of docs/production.md, run as printed except for their ports."""
 
 import os
-import re
 import shlex
 import signal
 import sqlite3
@@ -13,17 +12,20 @@ from pathlib import Path
 import httpx
 import pytest
 
-from fencepost import Node, Outbox, SyncClient
+from fencepost import Node, NotFound, Outbox, SyncClient
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.config.cluster_files import HTTP_PORT_OFFSET, client_address
 
+from ..project.documents import blocks
+from ..project.tree import ROOT
 from ..waiting import eventually
 
 pytestmark = pytest.mark.endure
 
-PAGE = (Path(__file__).parents[2] / "docs" / "production.md").read_text()
-[START] = [each for each in re.findall(r"(?s)```python\n(.*?)```", PAGE) if ".start()" in each]
-[LIFESPAN] = [each for each in re.findall(r"(?s)```python\n(.*?)```", PAGE) if "lifespan" in each]
+PAGE = (ROOT / "docs" / "production.md").read_text()
+CODE = [each for each in blocks(ROOT / "docs" / "production.md", ROOT) if each.language == "python"]
+FILES = {each.file: each.text for each in CODE if each.file}
+DJANGO_START, FLASK_START = (each.text for each in CODE if ".start()" in each.text)
 RECIPES = [
     tuple(cell.strip(" `") for cell in line.split("|")[1:-1])
     for line in PAGE.split("| Framework | Server | Reload | Stop |")[1].split("\n\n")[0].splitlines()[2:]
@@ -123,22 +125,28 @@ class Site:
     def __init__(self, addresses):
         self.node, self.web = addresses["node"], addresses["web"]
 
-    def write(self, framework):
-        append("tasks.py", TASKS)
-        append("mail.py", MAIL)
-        start = START.replace("outbox=outbox", f"outbox=outbox, address={self.node!r}")
-        subprocess.run(["django-admin", "startproject", "mysite", "."], check=True)
-        append("mysite/settings.py", "INSTALLED_APPS += ['fencepost.django', 'mysite']\n")
-        append("mysite/urls.py", "import mail\n")
+    def on_free_ports(self, code):
+        return code.replace("outbox=outbox", f"outbox=outbox, address={self.node!r}")
+
+    def write(self, framework, tasks=TASKS, mail=MAIL):
+        """Only Django's recipe has a migration, so each of the others must create fencepost's tables itself."""
+        is_django = framework.startswith("Django")
+        if is_django:
+            subprocess.run(["django-admin", "startproject", "mysite", "."], check=True)
+            append("mysite/settings.py", "INSTALLED_APPS += ['fencepost.django', 'mysite']\n")
+            append("mysite/urls.py", "import mail\n")
+        start = self.on_free_ports(DJANGO_START if is_django else FLASK_START)
         files = {
             "Django": {"mysite/wsgi.py": start, "mysite/asgi.py": start},
             "Django in ready": {"mysite/apps.py": READY.format(start=start)},
             "Flask": {"app.py": FLASK.format(start=start)},
-            "FastAPI": {"app.py": LIFESPAN.replace("127.0.0.1:7061", self.node) + "import mail\n"},
+            "FastAPI": {"app.py": FILES["app.py"].replace("127.0.0.1:7061", self.node) + "import mail\n"},
+            "None": {"run_node.py": self.on_free_ports(FILES["run_node.py"])},
         }
-        for name, text in (files[framework] | PROGRAMS).items():
+        for name, text in (files[framework] | PROGRAMS | {"tasks.py": tasks, "mail.py": mail}).items():
             append(name, text)
-        subprocess.run(["python", "manage.py", "migrate", "fencepost"], check=True)
+        if is_django:
+            subprocess.run(["python", "manage.py", "migrate", "fencepost"], check=True)
         if framework == "Flask":
             subprocess.run(["flask", "routes"], check=True)
         assert not Path("data").exists(), "a command that serves nothing has started a node"
@@ -206,6 +214,36 @@ def site(tmp_path, monkeypatch):
         yield Site(free_peer_addresses(["node", "web"], reserved=stack))
 
 
+ENQUEUE = """import sqlite3, tasks
+with sqlite3.connect("db.sqlite3", timeout=30) as database:
+    database.execute("CREATE TABLE credits(cents)")
+    tasks.credit.enqueue(database, 500, id="january")
+"""
+
+
+@pytest.mark.parametrize(
+    ("framework", "command"),
+    [
+        ("Django", "python manage.py runserver 8000"),
+        ("Flask", "flask run --debug --port 8000"),
+        ("FastAPI", "uvicorn app:app --port 8000 --workers 2"),
+        ("None", "python run_node.py"),
+    ],
+)
+def test_each_recipe_runs_the_module_of_the_page_on_a_new_database(site, monkeypatch, framework, command):
+    monkeypatch.setenv("DATABASE_URL", f"sqlite:///{Path.cwd()}/db.sqlite3")
+    site.write(framework, tasks=FILES["tasks.py"], mail="")
+    with site.served(command), SyncClient([client_address(site.node)]) as client:
+        eventually(site.is_ready, within_s=90, what="the node")
+        subprocess.run(["python", "-c", ENQUEUE], check=True)
+        eventually(lambda: result_of(client, "january") == "credited 500", within_s=60, what="the result")
+
+
+def result_of(client, name):
+    with suppress(NotFound):
+        return client.get(name).result
+
+
 @pytest.mark.parametrize(
     ("framework", "command", "reload", "stop"), RECIPES + VARIANTS + EARLY, ids=lambda cell: cell[:40]
 )
@@ -265,7 +303,7 @@ app.cli.command("own", context_settings={"allow_extra_args": True})(lambda: None
 def test_of_the_commands_of_flask_only_the_applications_own_start_a_node(site, words, starts):
     append("tasks.py", TASKS)
     append("mail.py", "")
-    append("app.py", FLASK.format(start=START.replace("outbox=outbox", f"outbox=outbox, address={site.node!r}")))
+    append("app.py", FLASK.format(start=site.on_free_ports(FLASK_START)))
     append("app.py", COMMANDS)
     done = subprocess.run(["flask", *words.split()], capture_output=True, text=True, check=bool(words))
     assert "Traceback" not in done.stderr
