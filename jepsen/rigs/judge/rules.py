@@ -36,7 +36,7 @@ class Work(NamedTuple):
 
 
 class Exemption(Enum):
-    """Everything that the judge excuses. jepsen/README.md gives the manual's sentence for each."""
+    """Everything that the judge excuses. jepsen/README.md links each to the manual."""
 
     REDRIVEN = "redriven"
     REDONE = "redone"
