@@ -49,6 +49,8 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append(f"commands past their deadline: {expired:,}; they wait until you run  fencepost cluster upgrade")
     if dead := sum(map(len, machine.dead.values())):
         lines.append(f"dead letters that may have been redriven since: {dead:,}; check them before you redrive")
+    if failed := sum(map(len, machine.failed_follow_ups.values())):
+        lines.append(f"failed follow-ups that may have been redriven since: {failed:,}; check them before you redrive")
     if any(machine.pending.values()):
         lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
     if machine.on_end:

@@ -42,10 +42,8 @@ _SHARED: dict[str, tuple[str, str, Callable[[NodeFacts], str]]] = {
         "give all nodes the same retention, and restart them",
         lambda each: each.retention,
     ),
-    # A leader's lease lasts for the leader's own election timeout. A node with a shorter timeout could be elected
-    # before that lease ends.
     "timing": (
-        "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout",
+        "the nodes' [raft] times differ, so the shortest election timeout applies to every leader",
         "give all nodes the same times, and restart them",
         lambda each: each.timing,
     ),

@@ -15,3 +15,9 @@ def test_it_says_that_follow_ups_may_be_delivered_again():
     assert not any("follow-up" in line for line in restore_warnings(script.machine).lines)
     script.write(Definitions(1, [(RESOURCE, "credit", OnEnd("shop", "settle"))]))
     assert sum("follow-up" in line for line in restore_warnings(script.machine).lines) == 1
+
+
+def test_it_counts_the_failed_follow_ups():
+    script = Script()
+    script.machine.failed_follow_ups[RESOURCE] = {7: script.submit("a", b"{}").record}
+    assert any(line.startswith("failed follow-ups that may") for line in restore_warnings(script.machine).lines)

@@ -285,7 +285,7 @@ def test_differing_timeouts_are_a_warning(node: MakeStatus) -> None:
 
     assert list(warnings({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 1000)})) == []
     assert list(warnings({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 500)})) == [
-        "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout: "
+        "the nodes' [raft] times differ, so the shortest election timeout applies to every leader: "
         "n1 1s with heartbeats of 100ms; n2 500ms with heartbeats of 100ms"
     ]
 
