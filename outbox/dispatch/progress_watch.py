@@ -44,9 +44,9 @@ class ProgressWatch(LoopObserver):
         self._recall_endings()
 
     def commands_changed(self, changes: Changes) -> None:
-        for _, commands in changes.changed if changes.settled else ():
+        for _, commands, index in changes.changed:
             name = commands[0].resource
-            self._progress[name].record(commands, self._machine.pending[name].values())
+            self._progress[name].record(commands, index, self._machine.pending[name].values())
 
     def restored(self, snapshot: Snapshot) -> None:
         self._snapshot_ns, self._found, self._search = snapshot.last_time_ns, {}, None
@@ -55,7 +55,8 @@ class ProgressWatch(LoopObserver):
     def _recall_endings(self) -> None:
         """A snapshot has each resource's last ending, and the commands that have ended but are not archived."""
         for command in reversed(list(islice(reversed(self._machine.ended), ENDINGS_KEPT))):
-            self._progress[command.resource].record([command], self._machine.pending[command.resource].values())
+            pending = self._machine.pending[command.resource].values()
+            self._progress[command.resource].record([command], self._machine.last_applied, pending)
         for name, ending in self._machine.last_endings.items():
             self._progress[name].recall(*ending)
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 
 from ..state.command_state import CommandState
-from ..state.record import AT_REST, CommandRecord
+from ..state.record import AT_REST, CommandRecord, HistoryRow
 from ..state.runs import ATTEMPTS_NOTED, Run, run_in_history
 from .facts import Waiting
 
@@ -50,16 +50,21 @@ class ResourceProgress:
         An attempt ends only the first command of a lane, but an operator or a deadline can end any.
         """
 
-    def record(self, changed: Sequence[CommandRecord], pending: Collection[CommandRecord]) -> None:
-        """Note the endings among the commands that one entry has changed."""
-        time_ns = changed[0].rows[-1].time_ns if changed[0].rows else 0
-        if any(map(_has_run_to_its_end, changed)):
+    def record(self, changed: Sequence[CommandRecord], index: int, pending: Collection[CommandRecord]) -> None:
+        """Note the endings among the commands that the entry at ``index`` has changed.
+
+        Later entries of the same batch may have changed them again, so their histories are read only up to that index.
+        """
+        rows = _rows_until(changed[0], index)
+        time_ns = rows[-1].time_ns if rows else 0
+        if any(_has_run_to_its_end(_rows_until(each, index)) for each in changed):
             self.ended_ns = max(self.ended_ns, time_ns)
         old_ns = time_ns - self._grain_ns
-        for command in [each for each in changed if each.submitted_ns < old_ns and each.state in AT_REST]:
-            if command.lane:
-                self._add_lane_ending(command, time_ns)
-            if _has_run_to_its_end(command):
+        for command in [each for each in changed if each.submitted_ns < old_ns]:
+            rows = _rows_until(command, index)
+            if command.lane and rows and rows[-1].state in AT_REST:
+                self._add_lane_ending(command, time_ns, by_attempt=_has_run_to_its_end(rows))
+            if _has_run_to_its_end(rows):
                 self._add_ending(max(command.submitted_ns, command.not_before_ns))
         if len(self._lanes) > 4 * len(pending):
             waiting = {each.lane for each in pending}
@@ -71,9 +76,9 @@ class ResourceProgress:
             self.ended_ns = ended_ns
             self._add_ending(due_ns)
 
-    def _add_lane_ending(self, command: CommandRecord, time_ns: int) -> None:
+    def _add_lane_ending(self, command: CommandRecord, time_ns: int, *, by_attempt: bool) -> None:
         endings = self._lanes.setdefault(command.lane, [])
-        while endings and (endings[-1][0] >= command.lane_position or _has_run_to_its_end(command)):
+        while endings and (endings[-1][0] >= command.lane_position or by_attempt):
             endings.pop()
         endings.append((command.lane_position, time_ns))
         if len(endings) > ENDINGS_KEPT:
@@ -156,6 +161,11 @@ class WaitSearch:
         return max(moved_ns, min(self.limited_ns, moved_ns + RATE_RESTARTS * self.interval_ns)) + self.interval_ns
 
 
-def _has_run_to_its_end(command: CommandRecord) -> bool:
+def _rows_until(command: CommandRecord, index: int) -> Sequence[HistoryRow]:
+    rows = command.rows
+    return [each for each in rows if each.index <= index] if rows and rows[-1].index > index else rows
+
+
+def _has_run_to_its_end(rows: Sequence[HistoryRow]) -> bool:
     """Whether an attempt has ended the command. An operator or a deadline can end commands while nothing works."""
-    return command.state in AT_REST and len(command.rows) > 1 and command.rows[-2].state == CommandState.DISPATCHED
+    return len(rows) > 1 and rows[-1].state in AT_REST and rows[-2].state == CommandState.DISPATCHED

@@ -23,7 +23,7 @@ class CommandCounts:
 
     def commands_changed(self, changes: Changes) -> None:
         self.submitted += changes.submitted
-        for kind, commands in changes.changed:
+        for kind, commands, _ in changes.changed:
             if kind in INTERVENTIONS:
                 key = (commands[0].resource, INTERVENTIONS[kind])
                 self.decisions[key] = self.decisions.get(key, 0) + len(commands)

@@ -29,11 +29,8 @@ class Changes(NamedTuple):
 
     submitted: int
     """The number of new commands."""
-    changed: list[tuple[int, list[CommandRecord]]]
-    """One (entry type, changed commands) pair per entry, except for submissions and dispatches.
-
-    The commands of one pair all belong to the same resource.
-    """
+    changed: list[ChangedCommands]
+    """One for each entry, except for submissions and dispatches."""
     settled: list[CommandRecord]
     """The commands that finished or went in doubt, each listed once."""
 
@@ -44,8 +41,8 @@ def changes_of(entries: list[Entry], results: list[Any]) -> Changes:
         if isinstance(change, NewCommands):
             submitted += len(change.commands)
         else:
-            entry_type, commands, index = change
-            changed.append((entry_type, commands))
+            changed.append(change)
+            _, commands, index = change
             settled += [each for each in commands if each.state in AT_REST and each.rows[-1].index == index]
     return Changes(submitted, changed, settled)
 

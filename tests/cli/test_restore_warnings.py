@@ -19,5 +19,5 @@ def test_it_says_that_follow_ups_may_be_delivered_again():
 
 def test_it_counts_the_failed_follow_ups():
     script = Script()
-    script.machine.failed_follow_ups[RESOURCE] = {7: script.submit("a", b"{}").record}
+    script.machine.failed_follow_ups[RESOURCE] = {7: script.submit("a", b"{}")}
     assert any(line.startswith("failed follow-ups that may") for line in restore_warnings(script.machine).lines)
