@@ -13,7 +13,7 @@ from typing import Any, Protocol, runtime_checkable
 
 from ..api.handlers.levels import FeatureLevels
 from ..api.status import MachineVersion
-from ..base.errors import CommandInvalid, NotLeader
+from ..base.errors import Busy, CommandInvalid, NotLeader
 from ..base.levels import MACHINES_LEVEL
 from ..base.logs import get_logger
 from ..raft.core.entry import Entry, EntryKind, Snapshot
@@ -103,7 +103,9 @@ class MachineVersions(LoopObserver):
         return (catching_up or self._level_allows()) and self._common_version() > self.version
 
     def admits(self, proposal: bytes) -> bool:
-        """Whether to propose this now. Raises :class:`CommandInvalid` if a connected member lacks its kind."""
+        """Raises :class:`CommandInvalid` if a connected member lacks the proposal's kind, and :class:`Busy` while the
+        version rises.
+        """
         if self._loop.raft.role is not Role.LEADER:
             return True
         if lacking := self._peers.lacking_kinds:
@@ -114,7 +116,9 @@ class MachineVersions(LoopObserver):
                     f"the program on {', '.join(sorted(older))} does not know commands of the kind {kind}; "
                     "upgrade every node before you propose one"
                 )
-        return not self.is_rising()
+        if self.is_rising():
+            raise Busy("the state machine is being migrated")
+        return True
 
     # -- the members --------------------------------------------------------------------------------
 

@@ -66,7 +66,12 @@ def _seen_by_others(facts: Facts) -> Iterator[Finding]:
             yield found(Severity.ATTENTION if member.votes else Severity.NOTICE, "silent", message, remedy)
         elif member.behind > LAG_ENTRIES_MAX:
             message = f"{node} is {member.behind:,} entries behind"
-            yield found(Severity.NOTICE, "lagging", message, "check its disk and its network")
+            yield found(
+                Severity.NOTICE,
+                "lagging",
+                message,
+                "unless it is receiving a copy of the state, check its disk and its network",
+            )
 
 
 def of_reports(nodes: Sequence[NodeFacts], clocks: Clocks | None) -> Iterator[Finding]:

@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from ...base.errors import CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
+from ...base.errors import Busy, CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
 from ...base.levels import METADATA_LEVEL
 from ...base.metadata import without_trace
 from ...raft.core.entry import EntryKind
@@ -254,6 +254,9 @@ class ClientService(ClientAnswers):
                     if check is not None:
                         body = check(body)
                     admitted = self.admits_proposal(body)
+                except Busy as busy:
+                    self.answer_all([(connection, request_id, _UNTIL_DONE)], AnswerStatus.RETRY, "BUSY", busy.message)
+                    continue
                 except Exception as failure:
                     self._refuse(connection, request_id, request_failure("propose", failure))
                     continue

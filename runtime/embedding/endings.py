@@ -81,7 +81,7 @@ class Deliveries:
             return again(f"the machine's command has {len(entry)} bytes; the limit is {limit} bytes")
         try:
             self.require_level("an ending for the state machine", MACHINES_LEVEL)
-            return None if self.admits(entry) else waits("the state machine is being migrated")
+            return None if self.admits(entry) else BEHIND
         except FencepostError as error:
             return waits(f"{error.message}; {error.next_step}".removesuffix("; "))
 

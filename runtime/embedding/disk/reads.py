@@ -9,10 +9,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from ....base.errors import NotLeader
+from ....base.errors import NotLeader, StorageError
+from ....base.logs import get_logger
 from ....raft.node.loop import RaftLoop
 from ....raft.node.runner import BlockingRunner
 from .state import Closing, DiskState
+
+_LOG = get_logger("fencepost.embedding")
 
 THREADS_MAX = 4
 GROUP_S = 0.02
@@ -107,6 +110,8 @@ class DiskReads:
                 try:
                     group.answers.append((None if query.answer.done() else query.function(view), index, None))
                 except BaseException as error:  # This fails only the read.
+                    if isinstance(error, StorageError):  # The caller may not tell an operator.
+                        _LOG.error("query_storage_failed", error=error.message, next_step=error.next_step)
                     group.answers.append((None, 0, error))
 
     def _relieve(self, group: _Group) -> None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import threading
 
 import pytest
 
-from fencepost import MachineTooOld, SqliteMachine
+from fencepost import Busy, MachineTooOld, SqliteMachine, StorageError
+from fencepost.base.errors import StorageCorrupt
 from fencepost.runtime.http.metrics import scrape
 
 from ...waiting import eventually_async
@@ -92,6 +94,37 @@ async def test_stalled_nodes_are_shown_forward_proposals_and_keep_no_part_of_the
         await fleet.deploy(FIRST, "n2", "n3")
         for name in fleet.names:
             assert sorted(await rows(fleet, name)) == [("after",), ("before",), ("new",)]
+
+
+async def test_a_proposal_that_a_migration_outlasts_is_told_so():
+    began, may_end = threading.Event(), threading.Event()
+
+    def migration(db, context):
+        began.set()
+        may_end.wait(60)
+        db.execute("ALTER TABLE names ADD COLUMN version DEFAULT 1")
+
+    async with Fleet(FIRST, on_disk=True) as fleet:
+        await fleet.nodes["n1"].propose("first")
+        deploying = asyncio.create_task(fleet.deploy(release(migration), "n1"))
+        try:
+            await eventually_async(began.is_set)
+            await deploying
+            with pytest.raises(Busy, match="being migrated"):
+                await fleet.nodes["n1"].propose("second", timeout_s=1)
+        finally:
+            may_end.set()
+        assert (await fleet.nodes["n1"].propose("second")).result == 2
+
+
+async def test_a_query_that_meets_damage_is_logged(caplog):
+    def query(db):
+        raise StorageCorrupt("a page is damaged")
+
+    async with Fleet(FIRST, on_disk=True) as fleet:
+        with pytest.raises(StorageError):
+            await fleet.nodes["n1"].read(query)
+    assert "query_storage_failed" in caplog.text
 
 
 async def test_a_migration_that_fails_halfway_can_be_corrected():
