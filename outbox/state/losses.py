@@ -66,6 +66,15 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
     return changed
 
 
+def _accept_replaced(state: OutboxState, command: CommandRecord) -> None:
+    """Give up the lost effects of a redone command's follow-ups, and of theirs, because new ones replace them."""
+    for _, follow_up in follow_ups_of(state, command):
+        replaced = state.losses.by_id[Lost.EFFECT].get(follow_up.operation_id)
+        if replaced and replaced.status is LossStatus.OPEN and has_newer_ending(state, follow_up):
+            _accept_replaced(state, follow_up)  # While its loss is open, its own follow-ups count as replaced.
+            put_loss(state, replace(replaced, status=LossStatus.ACCEPTED))
+
+
 def apply_redo(state: OutboxState, entry: Entry, redo: Redo) -> list[CommandRecord]:
     loss = state.losses.by_id[Lost.EFFECT].get(redo.operation_id)
     if loss is None or (command := state.commands[redo.operation_id]).state not in TRANSITIONS[Trigger.REDO]:
@@ -73,10 +82,7 @@ def apply_redo(state: OutboxState, entry: Entry, redo: Redo) -> list[CommandReco
     if redo.unless_cancelled and command.cancel_ns:
         return []
     put_loss(state, replace(loss, status=LossStatus.REDOING))
-    for _, follow_up in follow_ups_of(state, command):
-        replaced = state.losses.by_id[Lost.EFFECT].get(follow_up.operation_id)
-        if replaced and replaced.status is LossStatus.OPEN and has_newer_ending(state, follow_up):
-            put_loss(state, replace(replaced, status=LossStatus.ACCEPTED))
+    _accept_replaced(state, command)
     state.losses.changed_ns = entry.time_ns
     revive(state, command)
     begin_change(state, command)

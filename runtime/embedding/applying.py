@@ -197,7 +197,8 @@ class ProposalApplier(Generic[C, R]):
                 context = ApplyContext(entry.index, entry.term, entry.time_ns, version)._continuing(self.enqueued)
                 self._machine.migrate(context)
                 self.enqueued = context._close()
-        except self._disk_errors:
+        except self._disk_errors as error:
+            _name_entry(error, f"in the migration to version {version}")
             raise
         except Exception as error:
             what = f"the migration to version {version} failed at entry {entry.index}"
@@ -219,9 +220,7 @@ class ProposalApplier(Generic[C, R]):
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
         except self._passed_on as error:
-            if isinstance(error, StorageCorrupt):  # The entry itself may be the cause, and then every node stops here.
-                error.message += f" (at entry {entry.index})"
-                error.args = (error.message,)
+            _name_entry(error, f"at entry {entry.index}")
             raise
         except Exception as error:
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
@@ -284,6 +283,13 @@ class ProposalApplier(Generic[C, R]):
             remedy = "" if isinstance(error, StorageError | OSError) else "; correct the program and start it again"
             error.add_note(f"in {type(self._machine).__name__}.{method}(){remedy}")
             raise
+
+
+def _name_entry(error: Exception, where: str) -> None:
+    """What looks like damage may be caused by the entry itself, and then every node stops at it."""
+    if isinstance(error, StorageCorrupt):
+        error.message += f" ({where})"
+        error.args = (error.message,)
 
 
 def own_bytes(given: bytes) -> bytes:

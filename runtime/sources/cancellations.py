@@ -185,8 +185,9 @@ class Cancellations:
             await self._commit(self._cancels(names[first : first + PROPOSED_AT_ONCE]))
 
     async def _cancel_archived(self, names: Sequence[str]) -> None:
-        """A failed command can be redriven even from the archive, so it must keep the request too."""
-        if not any(counts[CommandState.FAILED] for counts in self._machine.counts.values()):
+        """Even an archived command can be redriven if it has failed, or redone, so it must keep the request too."""
+        machine = self._machine
+        if not (machine.losses.open or any(counts[CommandState.FAILED] for counts in machine.counts.values())):
             return
         cancels = []
         for name in names:

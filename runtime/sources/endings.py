@@ -52,6 +52,8 @@ class Ending(msgspec.Struct, frozen=True):
     result: bytes = b""
     abandoned_in: str = ""
     """The source that has lost the command's row, if an operator has therefore cancelled it without follow-ups."""
+    effect_lost: bool = False
+    """Whether the resource has lost the effect. Only then does a success keep a request to cancel it."""
 
     @property
     def order(self) -> tuple[int, int, int]:
@@ -164,6 +166,7 @@ class EndingKeeper:
             discarded=command.state is CommandState.FAILED and command.rows[-2].state == CommandState.DEAD,
             result=command.result,
             abandoned_in=loss.name if loss and loss.status is LossStatus.ABANDONED and command.cancel_ns else "",
+            effect_lost=command.operation_id in self._machine.losses.by_id[Lost.EFFECT],
         )
 
 

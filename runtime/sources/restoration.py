@@ -17,8 +17,9 @@ from ...base.errors import NotLeader
 from ...base.levels import ENDINGS_LEVEL, RECEIPTS_LEVEL, STAMPS_LEVEL
 from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.sources import Leadership
-from ...outbox.state.codec import OutboxEntry, Tick
+from ...outbox.state.codec import Losses, OutboxEntry, Tick
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.record import TERMINAL
 from ...raft.node.loop import RaftLoop
@@ -94,6 +95,8 @@ class Restoration:
                 entries += entries_for(ending, command, self._tenure.token)
             elif ending.state in TERMINAL:
                 notes[name] = f"it was {ending.state} before the restore"
+            if ending.effect_lost and ending.cancel and machine.level >= RECEIPTS_LEVEL:
+                entries.append(Losses(Lost.EFFECT, command.resource, LossStatus.OPEN, [name]))
             if len(entries) >= PROPOSED_AT_ONCE:
                 await self.commit(*entries)
                 entries.clear()

@@ -47,8 +47,8 @@ def storage_failure(error: BaseException, path: Path) -> StorageError:
     if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT_VTAB:
         # SQLite reports a damaged index in the same way as one that the application has not kept up to date.
         remedy = (
-            "if every node stops at this entry, give each skip_entries with its index, and add a migration that "
-            f"rebuilds the full-text index; otherwise {MOVE_AWAY}"
+            "if every node stops here, rebuild the full-text index in a migration, and give each node skip_entries for "
+            f"an entry that is named; otherwise {MOVE_AWAY}"
         )
         return StorageCorrupt(f"a virtual table in {path} does not match its rows", next_step=remedy)
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):

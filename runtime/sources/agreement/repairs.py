@@ -34,6 +34,7 @@ from ....outbox.state.follow_ups import find_command, has_newer_ending, origin_o
 from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
 from ....outbox.state.record import TERMINAL, CommandRecord
+from ....outbox.state.transitions import TRANSITIONS, Trigger
 from ....raft.node.calls import PendingCall, unknown
 from .events import OperatorAccepts, Refuse, Store
 from .step import step
@@ -172,6 +173,8 @@ class RepairCalls:
         for losses in self._open(request.resource, named):
             for command in [self._command(each) for each in losses if each.lost is Lost.EFFECT]:
                 is_unwanted = command.cancel_ns or command.operation_id in machine.losses.by_id[Lost.ROW]
+                if command.state not in TRANSITIONS[Trigger.REDO]:
+                    continue  # It is being redone already, or was cancelled meanwhile.
                 if named or not (is_unwanted or has_newer_ending(machine, command)):
                     chosen.append(command)
                 else:

@@ -17,7 +17,7 @@ from fencepost.storage.backup.forced_recovery import force_recovery, recovered_c
 
 STEADY = ResourceSettings(tail=0)
 RESOURCES = (
-    ResourceSpec("db", effects=("credit", "report"), queryable=True, settings=STEADY),
+    ResourceSpec("db", effects=("credit", "relay", "report"), queryable=True, settings=STEADY),
     ResourceSpec("cards", guarantee=Guarantee.KEYED, settings=STEADY),
     ResourceSpec("mail", effects=("credit", "report"), guarantee=Guarantee.NAKED, settings=STEADY),
 )

@@ -205,14 +205,44 @@ def test_cancellation_of_a_command_whose_effect_is_lost_holds_until_it_is_named(
     assert (shop.executions()["unwanted"], shop.findings()) == (1, [])
 
 
-def test_cancellation_in_the_source_keeps_a_lost_effect_from_being_redone(shop):
+def test_redo_replaces_the_follow_up_of_a_follow_up_too(shop):
+    numbers, reported, effects = itertools.count(1), [], shop.resources["db"].inner._effects
+    shop.kill("n1")
+    shop.on_end = {("db", "credit"): OnEnd("db", "relay"), ("db", "relay"): OnEnd("db", "report")}
+    effects["credit"] = lambda _: b"%d" % next(numbers)
+    effects["relay"] = lambda each: b"%d" % json.loads(each.payload)["result"]
+    effects["report"] = lambda each: reported.append(json.loads(each.payload)["result"]) or b"0"
+    shop.work()
+    shop.order("back")
+    lose(shop)
+    shop.call("cluster.redo", resource="db")
+    assert (reported, shop.findings()) == ([1, 2], [])
+
+
+def test_cancellations_in_the_source_keep_lost_effects_from_being_redone_also_in_the_archive(shop):
+    names = [f"unwanted-{number}" for number in range(20)]
+    for name in names:
+        shop.order(name, lane="")
+    lose(shop)
+    assert any(name not in shop.node("n1").machine.by_id for name in names)
+    for name in names:
+        shop.database.cancel(name, in_time=False)
+    shop.work()
+    assert shop.call("cluster.redo", resource="db").value["skipped"] == 20
+    shop.call("cluster.accept", name="db")
+    assert (shop.executions(), shop.findings()) == ({"first": 1}, [])
+
+
+@pytest.mark.parametrize("shop", [{"keep_rows": True}], indirect=True)
+def test_cancellation_of_a_lost_effect_outlasts_a_restore(shop):
+    backup = shop.save_log()
     shop.order("unwanted")
     lose(shop)
-    shop.database.cancel("unwanted", in_time=False)
-    shop.work()
-    assert shop.call("cluster.redo", resource="db").value["skipped"] == 1
-    shop.call("cluster.accept", name="db")
-    assert (shop.executions()["unwanted"], shop.findings()) == (0, [])
+    shop.call("command.cancel", id="unwanted")
+    shop.put_log(backup)
+    shop.recover(2)
+    shop.work(6)
+    assert (shop.call("cluster.redo", resource="db").value["skipped"], shop.executions()["unwanted"]) == (1, 0)
 
 
 def test_redo_names_a_command_that_waits_behind_a_scheduled_one(shop):
@@ -223,6 +253,7 @@ def test_redo_names_a_command_that_waits_behind_a_scheduled_one(shop):
     assert shop.call("cluster.redo", resource="db").value["behind_scheduled"] == ["grant"]
     [listed] = shop.call("cluster.losses", accepted=True).value["commands"]
     assert (listed["id"], listed["state"], listed["accepted"]) == ("grant", "committed", False)
+    assert shop.call("cluster.redo", resource="db", ids=["grant"]).value["redone"] == 0
     shop.call("command.cancel", id="expire")
     assert (shop.executions()["grant"], shop.losses(accepted=True)) == (1, [])
 
