@@ -4,9 +4,9 @@ A database that goes back in time loses its latest transactions. So a check goes
 ends at a page that the ledger has whole. It runs after each claim and whenever a source has lost its connection. No
 command starts meanwhile, because new records would hide the gap.
 
-Handlers that connect for each call can pass through a failover without any error. While commands succeed, the newest
-page is therefore looked up once a second, together with a success from the previous sample. If any is missing, a check
-runs that goes back at least to the previous sample.
+Handlers that connect for each call can pass through a failover without any error. While commands succeed, a
+sample is therefore looked up once a second: the successes since the previous sample, up to a page, and one of that
+sample. If any is missing, a check runs that goes back at least to the previous sample.
 """
 
 from __future__ import annotations
@@ -123,11 +123,13 @@ class LedgerCheck:
     def _take_sample(self) -> _Steps[None]:
         self._samples_due = max(self._samples_due - 1, 0)
         newest: list[CommandRecord] = []
-        for newest in self._successes():
-            if newest:
+        since_ns = min((each.finished_ns for each in self._sample), default=0)
+        for page in self._successes():
+            newest += page
+            if len(newest) >= PAGE or (newest and newest[-1].finished_ns <= since_ns):
                 break
             yield self._next_turn
-        asked = [*newest, *self._sample]
+        asked = [*newest[:PAGE], *self._sample]
         if self._proven_lost(asked, (yield from self._look_up(asked)), []):
             self.require()
         elif newest:

@@ -22,6 +22,8 @@ UNDEFINED_NAMES_MAX = 100
 """Clients can submit commands for any name, so only this many undefined resources are examined at a time."""
 REST_PER_COMMAND_NS = SECOND // 5000
 """The pause after a search, for each command that it visited. Searches then take a few percent of the loop at most."""
+QUEUED_EXAMINED = 16
+"""How far to look for a command in the queue of follow-ups. Each item may cost a read of the archive."""
 
 
 class ProgressWatch(LoopObserver):
@@ -96,9 +98,13 @@ class ProgressWatch(LoopObserver):
             if search.longest and (command := search.longest.command).state not in AT_REST:
                 waits[name] = Waiting(command, self._new_search(name).since_ns(command, now_ns))
         # A follow-up is among no resource's commands until the leader has given it a log index.
-        first = next(iter(machine.follow_ups.values()), None)
-        if first and first.time_ns <= now_ns - self._stall_after_ns and (queued := find_command(machine, first.id)):
-            waits[queued.resource] = Waiting(queued, first.time_ns)
+        for each in islice(machine.follow_ups.values(), QUEUED_EXAMINED):
+            if each.time_ns > now_ns - self._stall_after_ns:
+                break
+            # A machine's cancellations and repeats wait there too, and name commands that may not be waiting at all.
+            if (queued := find_command(machine, each.id)) and not queued.index:
+                waits[queued.resource] = Waiting(queued, each.time_ns)
+                break
         return waits
 
     def _search_all(self) -> Scan:

@@ -12,7 +12,7 @@ from fencepost.outbox.health import findings
 from fencepost.outbox.health.progress import CRASH_LOOP_TERMS, RATE_RESTARTS
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.outbox.state.codec import Command, encode
+from fencepost.outbox.state.codec import Command, Enqueued, encode
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.raft.core.events import TakeSnapshot
 from fencepost.resources.common.outcomes import waits
@@ -182,6 +182,17 @@ def test_follow_up_that_gets_no_log_index_is_reported_with_its_command():
         shop.advance(STALL_S + 1)
         [alarm] = shop.alarms()
         assert alarm.startswith("the follow-up of 'order-1' has not advanced")
+
+
+def test_cancellation_that_gets_no_log_index_does_not_make_its_finished_command_stalled():
+    with Shop() as shop:
+        leader = shop.active_leader()
+        shop.order("order-1")
+        leader.effects.acting._follow_ups.enqueue = lambda: None
+        cancellation = Enqueued(1, 0, 1, leader.loop.cluster_time_ns(), "order-1", cancels=True)
+        leader.machine.follow_ups["\n1:0"] = cancellation
+        shop.advance(STALL_S + 1)
+        assert shop.stalled() == []
 
 
 REPLACEMENTS = pytest.mark.parametrize(

@@ -371,6 +371,20 @@ def test_effects_that_were_lost_without_an_error_are_found_below_many_newer_ones
     assert [name for _, name in shop.resources["db"].store.effects[-300:]] == names
 
 
+def test_effect_that_was_lost_between_two_samples_is_found_below_newer_ones(shop):
+    shop.order("sampled")
+    shop.run_until(lambda: shop.executions()["sampled"])
+    shop.work(0.3)
+    saved = shop.resources["db"].backup()
+    shop.order("lost")
+    shop.run_until(lambda: shop.executions()["lost"])
+    shop.resources["db"].restore(saved)
+    for number in range(60):
+        shop.order(f"new-{number}", lane="")
+    shop.work(4)
+    assert shop.losses() == [("effect", "lost")]
+
+
 def test_records_that_an_earlier_incarnation_may_have_pruned_are_not_missed(shop):
     shop.order("second")
     shop.work()
