@@ -8,6 +8,8 @@ Writing SECURITY DEFINER Functions Safely).
 
 from __future__ import annotations
 
+from .definers import hand_over
+
 FORMAT = 2
 """The ledger's format version once a fence mode has been set.
 
@@ -40,6 +42,7 @@ FOLDED_AT_ONCE = 10_000
 HAS_GUARDS = "SELECT to_regclass('fencepost.modes') IS NOT NULL"
 _SAFE = "SECURITY DEFINER SET search_path = pg_catalog, pg_temp"
 _NOW_NS = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint * 1000"
+HAND_OVER = hand_over("fencepost", "fence", "modes", "unfenced")
 
 SCHEMA = f"""
 CREATE TABLE fencepost.modes (
@@ -122,6 +125,7 @@ BEGIN
     END IF;
     PERFORM set_config('fencepost.low', txid_current()::text, true);
 END $show$;
+{HAND_OVER}
 """
 
 WRITE_FORMAT = """INSERT INTO fencepost.format

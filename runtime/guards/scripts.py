@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import re
 
+from ...resources.postgres.definers import hand_over
+
 REFUSAL = re.compile(r"(?:STALE_LEADER|WRONG_CLUSTER) the fence is at (\d+)\.(\d+) of cluster (\S+)")
 AUTOCOMMIT = "the guard needs an explicit transaction"
 IDLE_TIMEOUT_S = 10
@@ -83,6 +85,7 @@ BEGIN
     INSERT INTO fencepost_scopes.calls DEFAULT VALUES RETURNING ctid INTO call_row;
     DELETE FROM fencepost_scopes.calls WHERE ctid = call_row;
 END $guard$;
+{hand_over("fencepost_scopes", "fence", "calls")}
 EXCEPTION WHEN duplicate_schema OR duplicate_table OR duplicate_object OR unique_violation THEN
     -- Already installed. Locking a table refreshes this session's catalog cache.
     PERFORM FROM pg_catalog.pg_proc LIMIT 1;

@@ -16,7 +16,10 @@ FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost'
 
 
 def statements(dialect: str, *, in_migration: bool = False) -> list[str]:
-    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``."""
+    """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``.
+
+    Releases up to 0.5.0 did not hand their functions over, so that is done for an existing ledger too.
+    """
     if dialect == "sqlite":
         return [*sqlite.SCHEMA, *guard.SCHEMA, sqlite.WRITE_FORMAT.replace("?", str(sqlite.SCHEMA_VERSION))]
     block = f"""DO $ledger$ DECLARE creator regrole; BEGIN
@@ -27,6 +30,8 @@ EXECUTE $tables${postgres.SCHEMA}{guard_tables.SCHEMA}{postgres.WRITE_FORMAT}$ta
 FOR creator IN {sharing.creators("current_user", schema_is_new="true")} LOOP
     EXECUTE '{GRANTS.format(role="' || creator || '")}';
 END LOOP;
+ELSE
+{guard_tables.HAND_OVER}
 END IF;
 END $ledger$"""
     return [block]
