@@ -135,16 +135,18 @@ def test_every_time_format_that_an_error_suggests_is_accepted(text: str) -> None
 
 
 @pytest.mark.slow
-def test_claim_fails_if_the_resource_refuses_it(fresh: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_claim_with_wait_fails_if_it_is_refused(fresh: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(*_: object) -> None:
         raise WrongCluster("the ledger belongs to another cluster")
 
     effects = fresh.nodes["n1"].effects
     with monkeypatch.context() as patch:
         patch.setattr(effects.resources["ledger"], "claim", refuse)
-        result = run("resource", "claim", "ledger", "--timeout", "1s", "--endpoints", fresh.endpoints)
+        begun = run("resource", "claim", "ledger", "--endpoints", fresh.endpoints)
+        assert (begun.exit_code, "the claim has begun" in begun.output) == (0, True)
+        result = run("resource", "claim", "ledger", "--wait", "--timeout", "1s", "--endpoints", fresh.endpoints)
     assert (result.exit_code, result.stdout, "another cluster" in result.stderr) == (8, "", True)
-    assert run("resource", "claim", "ledger", "--endpoints", fresh.endpoints).exit_code == 0
+    assert run("resource", "claim", "ledger", "--wait", "--endpoints", fresh.endpoints).exit_code == 0
 
 
 @pytest.mark.parametrize("flags", [(), ("--dry-run",)])

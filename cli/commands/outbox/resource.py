@@ -12,6 +12,7 @@ from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseRe
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed
 from ....outbox.status import Paused
+from ....transport.client.api import Client
 from ...app import Session, confirm, dry_run_option, subcommand, yes_option
 from ...output import Column
 from ..completers import resource_names
@@ -99,25 +100,32 @@ def _show_pause(session: Session, reply: Paused) -> None:
 
 
 @subcommand(
-    examples=("fencepost resource claim ledger", "fencepost resource claim ledger -o json"),
+    examples=("fencepost resource claim ledger", "fencepost resource claim ledger --wait -o json"),
     short_help="Claim a resource's fence again.",
     help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
-    "has an older token. Nothing is executed there until the claim succeeds. Exit code 8 if it has not succeeded "
-    "within --timeout; the leader then keeps trying.",
+    "has an older token. Nothing is executed there until the claim succeeds, and the leader keeps trying.",
 )
 @click.argument("name", shell_complete=resource_names)
-async def claim(session: Session, name: str) -> None:
-    deadline, error = session.deadline(CLAIM_TIMEOUT_S), "the resource has not answered"
+@click.option("--wait", is_flag=True, help="Wait for the claim. Exit code 8 if it has not succeeded within --timeout.")
+async def claim(session: Session, name: str, wait: bool) -> None:
+    deadline = session.deadline(CLAIM_TIMEOUT_S)
     async with session.client(timeout_s=CLAIM_TIMEOUT_S) as client:
         claimed = await client.ask(ClaimResource(name))  # The leader replies as soon as it has begun the claim.
-        # An error in the status may be that of an earlier claim, so only the deadline ends the wait.
-        while (found := (await client.status()).resources.get(name)) is None or found.activation != "active":
-            error = (found and found.last_error) or error
-            if time.monotonic() >= deadline:
-                raise CheckFailed(f"resource {name!r} is not claimed: {error}", next_step="fencepost status")
-            await asyncio.sleep(_POLL_S)
-    claimed.token = found.token or claimed.token  # Another leader may have made the claim.
-    session.render.show("ResourceClaim", claimed, ("resource", "token"))
+        if wait:  # Another leader may make the claim, with its own token.
+            claimed.token = await _token_once_claimed(client, name, deadline) or claimed.token
+    footer = [] if wait else ["the claim has begun; --wait tells whether it succeeds"]
+    session.render.show("ResourceClaim", claimed, ("resource", "token"), footer=footer)
+
+
+async def _token_once_claimed(client: Client, name: str, deadline: float) -> str | None:
+    error = "the resource has not answered"
+    # An error in the status may be that of an earlier claim, so only the deadline ends the wait.
+    while (found := (await client.status()).resources.get(name)) is None or found.activation != "active":
+        error = (found and found.last_error) or error
+        if time.monotonic() >= deadline:
+            raise CheckFailed(f"resource {name!r} is not claimed: {error}", next_step="fencepost status")
+        await asyncio.sleep(_POLL_S)
+    return found.token
 
 
 @subcommand(
