@@ -276,9 +276,14 @@ def test_a_dry_run_checks_every_line_and_submits_nothing(cluster, tmp_path):
 
 
 @pytest.mark.parametrize(("names", "hint"), [(("ledger", "credti"), "'credit'"), (("legder", "credit"), "'ledger'")])
-def test_a_dry_run_with_a_misspelt_name_has_no_valid_line(cluster, tmp_path, names, hint):
+def test_a_dry_run_warns_of_a_misspelt_name_and_fails_for_it_on_request(cluster, tmp_path, names, hint):
     source = write(tmp_path / "rows", [{"id": "d1"}, {"id": "d2"}])
-    result = run("submit", *names, "--bulk", source, "--dry-run", "--endpoints", cluster.endpoints, "-o", "json")
+    words = ("submit", *names, "--bulk", source, "--endpoints", cluster.endpoints, "-o", "json")
+    result = run(*words, "--dry-run")  # A real run takes these lines, which then wait for the name to be defined.
+    assert (result.exit_code, json.loads(result.stdout)["valid"]) == (0, 2)
+    assert f"did you mean {hint}" in result.stderr
+    assert "only with --dry-run" in run(*words, "--check-names").stderr
+    result = run(*words, "--dry-run", "--check-names")
     body = json.loads(result.stdout)
     assert (result.exit_code, body["valid"], body["refused"]) == (2, 0, 2)
     assert f"did you mean {hint}" in body["problems"][0]["message"]

@@ -106,6 +106,7 @@ failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option("--allow-sums", is_flag=True, help="Bulk: submit CSV rows that look like a spreadsheet's sum.")
 @click.option("--allow-missing-fields", is_flag=True, help="Bulk: submit CSV whose header lacks a field of the effect.")
 @click.option("--dry-run", is_flag=True, help="Bulk: check every line, and submit nothing.")
+@click.option("--check-names", is_flag=True, help="With --dry-run: fail if the resource or the effect is unknown.")
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
@@ -114,6 +115,8 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     given = [name for name in excluded if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE]
     if names := ", ".join(sorted(param.opts[0] for param in ctx.command.params if param.name in given)):
         raise UsageProblem(f"{names}: only {'without' if bulk else 'with'} --bulk; nothing was sent")
+    if options["check_names"] and not options["dry_run"]:
+        raise UsageProblem("--check-names: only with --dry-run; nothing was sent")
     if options["operation_id"] == "":
         # An empty --id is probably an unset shell variable. If an id were generated instead, running the script again
         # would execute the command twice.
