@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import uuid
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
@@ -36,30 +37,38 @@ def cluster(running):
 
 
 @pytest.fixture
+def suffix():
+    """Makes ids unique, because a test runs once on each event loop, against the same cluster."""
+    return uuid.uuid4().hex
+
+
+@pytest.fixture
 async def client(cluster):
     async with Client([cluster.endpoints], timeout_s=MINUTE, connect_timeout_s=MINUTE) as client:
         yield client
 
 
-async def test_an_answer_has_a_typed_state_and_a_decoded_value(client):
-    answer = await client.submit(Command("typed", "ledger", "credit", payload={"cents": 250}), timeout_s=MINUTE)
-    command = await client.get("typed")
+async def test_an_answer_has_a_typed_state_and_a_decoded_value(client, suffix):
+    answer = await client.submit(
+        Command(f"typed-{suffix}", "ledger", "credit", payload={"cents": 250}), timeout_s=MINUTE
+    )
+    command = await client.get(f"typed-{suffix}")
     assert answer.state is command.state is CommandState.SUCCEEDED
     assert answer.value == command.value == {"rows": 1}
     assert [step.state for step in command.history] == ["committed", "dispatched", "succeeded"]
     assert pickle.loads(pickle.dumps(answer)) == answer
-    accepted = await client.submit(Command("early", "ledger", "credit"), wait=Wait.ACCEPTED)
+    accepted = await client.submit(Command(f"early-{suffix}", "ledger", "credit"), wait=Wait.ACCEPTED)
     assert (accepted.state, accepted.value) == ("accepted", None)
 
 
 @pytest.mark.slow
-async def test_get_waits_until_the_command_ends(cluster, client):
-    cluster.add("dispatched", "waited")
-    assert (await client.get("waited")).state is CommandState.DISPATCHED
+async def test_get_waits_until_the_command_ends(cluster, client, suffix):
+    cluster.add("dispatched", f"waited-{suffix}")
+    assert (await client.get(f"waited-{suffix}")).state is CommandState.DISPATCHED
     with pytest.raises(fencepost.OutcomeUnknown, match="last seen as dispatched"):
-        await client.get("waited", wait=True, timeout_s=1)
+        await client.get(f"waited-{suffix}", wait=True, timeout_s=1)
     cluster.begin_test()
-    waiting = asyncio.create_task(client.get("waited", wait=Wait.DONE))
+    waiting = asyncio.create_task(client.get(f"waited-{suffix}", wait=Wait.DONE))
     await asyncio.to_thread(cluster.until, lambda: len(cluster.tap.sent("command.get")) > 1, "it has asked again")
     cluster.held.clear()
     assert (await waiting).state is CommandState.SUCCEEDED
@@ -97,20 +106,20 @@ async def test_newest_first_is_refused_if_the_leader_would_ignore_it(cluster, cl
     assert (await anext(client.commands())).id == "a-list"
 
 
-async def test_a_decision_is_a_dict_with_the_declared_keys(cluster, client):
-    cluster.add("dead", "unwanted")
-    decision = await client.discard("unwanted")
+async def test_a_decision_is_a_dict_with_the_declared_keys(cluster, client, suffix):
+    cluster.add("dead", f"unwanted-{suffix}")
+    decision = await client.discard(f"unwanted-{suffix}")
     assert type(decision) is dict
     assert (decision["did"], decision["state"]) == ("discarded", "failed")
     assert tuple(decision) == tuple(fencepost.CommandDecision.__annotations__) == Decision.__struct_fields__
 
 
-async def test_a_command_takes_datetimes_and_timedeltas(client):
+async def test_a_command_takes_datetimes_and_timedeltas(client, suffix):
     noon = datetime(2099, 1, 1, 12, 0, 0, 1, tzinfo=timezone(timedelta(hours=2)))
-    command = Command("later", "ledger", "credit", not_before=timedelta(days=1), deadline=noon)
+    command = Command(f"later-{suffix}", "ledger", "credit", not_before=timedelta(days=1), deadline=noon)
     assert pickle.loads(pickle.dumps(command)) == command
     await client.submit(command, wait=Wait.COMMITTED)
-    found = await client.get("later")
+    found = await client.get(f"later-{suffix}")
     assert found.deadline_ns == 4_070_944_800_000_001_000
     assert round((found.not_before_ns - found.submitted_ns) / 3600e9) == 24
     for wrong in ({"deadline": noon.replace(tzinfo=None)}, {"deadline": noon, "deadline_ns": 1}, {"not_before": 5}):
