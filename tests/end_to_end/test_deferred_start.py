@@ -31,16 +31,18 @@ async def app(scope, receive, send):
 """
 IN_MAIN_ONLY = """
 if __name__ == "__main__":
-    import signal, time, uvicorn
-    from fencepost.runtime.application.single import POLL_S
+    import uvicorn
+    from fencepost.runtime.application import hosts
 
-    def report(*_):
-        time.sleep(5 * POLL_S)  # A parent that wrongly gives up the node does so at its next poll.
-        logging.info("the parent has the node: %s", single.node is not None)
+    def hands_over(data_dir, decide=hosts.hands_over):
+        a_worker_serves = pathlib.Path("serving").exists()
+        if (decision := decide(data_dir)) or a_worker_serves:
+            logging.info("the parent keeps the node: %s", not decision and single.node is not None)
+        return decision
 
+    hosts.hands_over = hands_over
     single.start()
-    signal.signal(signal.SIGALRM, report)
-    uvicorn.run("app:app", uds="app.sock", workers=2)
+    uvicorn.run("app:app", uds="app.sock", workers=2, timeout_worker_healthcheck=60)
 """
 WORKER_WITHOUT_HOOK = """
 import signal
@@ -56,9 +58,10 @@ import threading, time
 from gevent import monkey
 
 monkey.patch_all()
+deferring._CHECKS = 1
 deferring.leave_to_children(pathlib.Path("data"), "a server")
 child = os.fork()
-time.sleep(2 * deferring.CHILD_START_S)  # Under gevent, every earlier timer of this process fires first.
+time.sleep(2 * deferring.CHILD_START_S)  # gevent fires timers in order, so the only check comes first.
 if child:
     for each in threading.enumerate()[1:]:
         each.join()
@@ -141,10 +144,8 @@ def test_a_skipped_start_is_logged():
 
 
 def test_a_parent_keeps_a_node_that_its_workers_do_not_start():
-    with running(IN_MAIN_ONLY, "app.py") as parent:
-        eventually(Path("serving").exists, within_s=60, what="a worker")
-        parent.send_signal(signal.SIGALRM)
-        assert logged("the parent has the node").endswith("True")
+    with running(IN_MAIN_ONLY, "app.py"):
+        assert logged("the parent keeps the node").endswith("True")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="gunicorn changes its workers' user only as root")
