@@ -1,0 +1,134 @@
+"""A rolling upgrade from the last release, under load and as docs/upgrade.md has it, raises no alarm."""
+
+import asyncio
+import os
+import re
+import sqlite3
+import sys
+from collections import Counter
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from fencepost import enqueue
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.raft.core.level import SUPPORTED_LEVEL
+
+from ..deploy.files import tool
+from ..waiting import eventually_async
+from .support import LEDGER, STEADY, command, on_every_node, read_table
+from .test_upgrade import ALARM, RELEASES, SNAPSHOTS, digests_agree, install, lead
+
+pytestmark = pytest.mark.endure
+
+RELEASE = RELEASES["0.5.0"]
+PROGRAM = Path(__file__).with_name("upgraded_program.py")
+SOURCE = '[sources.app]\nkind = "sqlite"\npath = "shop.db"\n'
+DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "outbox": SOURCE}
+ROWS_AHEAD = 16
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    """What to put before a program, so that it runs with the last release."""
+    return "env", f"PYTHONPATH={install(RELEASE.commit, tmp_path_factory.mktemp('release'))}"
+
+
+def insert_rows(path, names):
+    with closing(sqlite3.connect(path, timeout=60)) as database, database:
+        database.execute("BEGIN IMMEDIATE")
+        for number, name in enumerate(names):
+            enqueue(database, "ledger", "credit", {"cents": 1}, id=name, lane=f"lane-{number % 4}")
+
+
+def executed(folder):
+    with suppress(sqlite3.OperationalError):  # The table may not have been created yet.
+        return [row[0] for row in read_table(folder / "ledger.db", "entries")]
+    return []
+
+
+async def write_orders(folder, committed, stopping):
+    """Stay at most ``ROWS_AHEAD`` rows ahead of the effects, so that a slow machine builds up no backlog."""
+
+    async def has_executed(names):
+        return set(names) <= set(await asyncio.to_thread(executed, folder))
+
+    while not stopping.is_set():
+        names = [f"row-{len(committed) + number}" for number in range(ROWS_AHEAD // 2)]
+        await asyncio.to_thread(insert_rows, folder / "shop.db", names)
+        earlier = partial(has_executed, committed[:])
+        committed += names
+        await eventually_async(earlier, within_s=120, what="the earlier rows' effects", interval_s=0.1)
+    await eventually_async(partial(has_executed, committed), within_s=120, what="every effect", interval_s=0.1)
+
+
+async def upgrade(cluster, new, old_cli, *, has_source):
+    async def healthy_with_leader(node):
+        await lead(cluster, node)
+        await cluster.all_ready(within_s=60)
+        await command(cluster, "check health --strict")
+        await asyncio.to_thread(tool, *old_cli, "check", "health", "--strict", cwd=cluster.folder)
+
+    async def restart(node):
+        assert await cluster.stop(node, within_s=120) == {node: 0}
+        cluster.commands[node] = new
+        cluster.start(node)
+        await command(cluster, f"wait --for node={node}:caught-up --timeout 2m")
+
+    async def nothing_left_to_do():
+        return not re.search("source init|cluster upgrade", await command(cluster, "status"))
+
+    await healthy_with_leader("n1")
+    for node in cluster.nodes:  # Each node leads when it is stopped, and both releases lead each mixture.
+        await restart(node)
+        await healthy_with_leader(node)
+        await healthy_with_leader("n2" if node == "n1" else "n3")
+        await digests_agree(cluster)
+    if has_source:
+        await asyncio.to_thread(tool, *node_command(), *init_source(cluster))
+        await healthy_with_leader("n3")
+    assert f"from {RELEASE.level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
+    await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
+    await healthy_with_leader("n3")
+    await eventually_async(nothing_left_to_do, within_s=60, what="the end of the upgrade", interval_s=0.5)
+    await restart("n3")
+    await digests_agree(cluster)
+    await healthy_with_leader("n3")
+
+
+def init_source(cluster):
+    return "source", "init", "app", "--config", str(cluster.folder / "n1.toml")
+
+
+@pytest.mark.parametrize("kind", DEFINITIONS)
+async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind):
+    """A server takes rows from a source. An embedding program has a machine in memory, or an outbox and a source."""
+    new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
+    old_cli, has_source = (*released, *node_command()), kind != "machine"
+    # As with NodeSettings, the files name no level, and so the cluster raises its own when it is founded.
+    cluster = make_cluster(
+        command=(*released, *new), initial_level=1, definitions=STEADY + SNAPSHOTS + DEFINITIONS[kind]
+    )
+    if has_source:
+        await asyncio.to_thread(tool, *old_cli, *init_source(cluster))
+    cluster.start()
+    await on_every_node(cluster, lambda status: status["feature_level"] == RELEASE.level)
+    names, stopping = [], asyncio.Event()
+    async with asyncio.TaskGroup() as load:
+        if has_source:
+            load.create_task(write_orders(cluster.folder, names, stopping))
+        await upgrade(cluster, new, old_cli, has_source=has_source)
+        stopping.set()
+
+    names += [name for path in cluster.folder.glob("*.acknowledged") for name in path.read_text().split()]
+    assert len(names) > 100
+    if has_source:
+        counts = Counter(executed(cluster.folder))
+        assert {counts[name] for name in names} == {1}
+    assert cluster.running() == list(cluster.nodes)
+    lines = [line for node in cluster.nodes for line in cluster.log_lines(node)]
+    # A line without a level is no log event, but for example a traceback.
+    alarms = [line for line in lines if line.get("level") not in ("info", "warning") or re.search(ALARM, line["event"])]
+    assert alarms == []

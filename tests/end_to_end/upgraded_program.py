@@ -1,0 +1,94 @@
+"""An embedding program that keeps its own cluster busy until SIGTERM. It runs on 0.5.0 too.
+
+Its arguments are ``machine`` or ``outbox`` and, as the last one, the node's file. It lists what was acknowledged.
+"""
+
+import asyncio
+import json
+import logging
+import signal
+import sqlite3
+import sys
+import uuid
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import fencepost
+from fencepost.jepsen.cluster.local import end_with_parent
+
+CONFIGURATION = Path(sys.argv[-1])
+ACKNOWLEDGED = CONFIGURATION.with_suffix(".acknowledged")
+
+
+class Tally:
+    def __init__(self):
+        self.counts = Counter()
+
+    def apply(self, index: int, term: int, command: str) -> int:
+        self.counts[command] += 1
+        return self.counts[command]
+
+    def snapshot(self):
+        return [self.state_digest()]
+
+    def restore(self, chunks):
+        self.counts = Counter(json.loads(b"".join(chunks)))
+
+    def state_digest(self) -> bytes:
+        return json.dumps(self.counts).encode()
+
+
+outbox = fencepost.Outbox()
+outbox.handlers("mail", guarantee="keyed")
+outbox.database("ledger", connect=partial(sqlite3.connect, CONFIGURATION.with_name("ledger.db"), timeout=60))
+
+
+@outbox.effect(resource="mail")
+async def thank(context: fencepost.EffectContext, ending: fencepost.Ending[dict, None]) -> None:
+    assert ending.state == "succeeded"
+
+
+@outbox.effect(resource="ledger", on_end=thank)
+def credit(context: fencepost.EffectContext, payload: dict, database: sqlite3.Connection) -> None:
+    database.execute("CREATE TABLE IF NOT EXISTS entries (operation TEXT)")
+    database.execute("INSERT INTO entries VALUES (?)", [context.operation_id])
+
+
+async def submit(name):
+    await (await outbox.submit(credit, {"cents": 1}, id=name)).result(timeout_s=120)
+
+
+async def propose(node, name):
+    assert (await node.propose(name, id=name)).result == 1
+
+
+async def main(kind):
+    stopping = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+    tally = Tally()
+    node = fencepost.Node(CONFIGURATION, tally) if kind == "machine" else fencepost.Node(CONFIGURATION, outbox=outbox)
+    async with node:
+        with ACKNOWLEDGED.open("a+", buffering=1) as acknowledged:
+            if kind == "machine":
+                earlier = ACKNOWLEDGED.read_text().split()
+                assert await node.read(lambda: all(tally.counts[name] == 1 for name in earlier), timeout_s=120)
+            while not stopping.is_set():
+                names = [uuid.uuid4().hex for _ in range(4)]
+                await asyncio.gather(*map(partial(propose, node) if kind == "machine" else submit, names))
+                print(*names, file=acknowledged)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(stopping.wait(), 0.1)
+
+
+class JsonLines(logging.Formatter):
+    def format(self, record):
+        return json.dumps({"level": record.levelname.lower(), "event": super().format(record)})
+
+
+if __name__ == "__main__":
+    end_with_parent(int(sys.argv[2]))
+    logging.basicConfig(level=logging.INFO)
+    logging.root.handlers[0].setFormatter(JsonLines())
+    asyncio.run(main(sys.argv[1]))
