@@ -11,6 +11,7 @@ from ....api.method import to_wire
 from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed
+from ....base.replies import Token
 from ....outbox.status import Paused
 from ....transport.client.api import Client
 from ...app import Session, confirm, dry_run_option, subcommand, yes_option
@@ -117,7 +118,7 @@ async def claim(session: Session, name: str, wait: bool) -> None:
     session.render.show("ResourceClaim", claimed, ("resource", "token"), footer=footer)
 
 
-async def _token_once_claimed(client: Client, name: str, deadline: float) -> str | None:
+async def _token_once_claimed(client: Client, name: str, deadline: float) -> Token | None:
     error = "the resource has not answered"
     # An error in the status may be that of an earlier claim, so only the deadline ends the wait.
     while (found := (await client.status()).resources.get(name)) is None or found.activation != "active":
