@@ -18,8 +18,8 @@ from fencepost.raft.core.level import SUPPORTED_LEVEL
 
 from ..deploy.files import tool
 from ..waiting import eventually_async
+from .releases import ALARM, RELEASES, SNAPSHOTS, digests_agree, install, lead
 from .support import LEDGER, STEADY, command, on_every_node, read_table
-from .test_upgrade import ALARM, RELEASES, SNAPSHOTS, digests_agree, install, lead
 
 pytestmark = pytest.mark.endure
 
