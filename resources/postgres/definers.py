@@ -24,6 +24,9 @@ def hand_over(schema: str, *tables: str) -> str:
 BEGIN
     IF cardinality(functions) = 0 OR pg_has_role(heir, creator, 'MEMBER') THEN RETURN; END IF;
     IF NOT pg_has_role(heir, 'USAGE') THEN RAISE insufficient_privilege; END IF;
+    IF NOT has_schema_privilege(heir, '{schema}', 'USAGE') THEN
+        EXECUTE 'GRANT USAGE ON SCHEMA {schema} TO ' || heir;
+    END IF;
     EXECUTE 'GRANT SELECT, INSERT, UPDATE, DELETE ON {", ".join(f"{schema}.{table}" for table in tables)} TO ' || heir;
     FOREACH handed IN ARRAY functions LOOP
         EXECUTE 'ALTER FUNCTION ' || handed || ' OWNER TO ' || heir;

@@ -89,6 +89,7 @@ END $guard$;
 EXCEPTION WHEN duplicate_schema OR duplicate_table OR duplicate_object OR unique_violation THEN
     -- Already installed. Locking a table refreshes this session's catalog cache.
     PERFORM FROM pg_catalog.pg_proc LIMIT 1;
+    {hand_over("fencepost_scopes", "fence", "calls")}
 END $install$;"""
 
 REDIS = """-- Append your commands. KEYS[1] is fencepost:scope:{SCOPE}, ARGV[1] the cluster and ARGV[2] the token.

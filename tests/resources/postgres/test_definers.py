@@ -73,6 +73,19 @@ def test_migration_hands_over_the_functions_of_an_earlier_release(execute):
         execute("web", CALLS_WITH_REPLACED_TABLES["show_token"])
 
 
+def test_script_hands_over_the_scope_guard_of_an_earlier_release(execute):
+    execute("owner", f"{scripts.POSTGRES}; ALTER FUNCTION fencepost_scopes.guard OWNER TO owner")
+    execute("owner", scripts.POSTGRES)
+    with pytest.raises(psycopg.errors.RaiseException, match="runs as web"):
+        execute("web", CALLS_WITH_REPLACED_TABLES["scope"])
+
+
+def test_functions_work_although_the_owner_of_the_schema_could_not_use_it(execute, postgres):
+    execute("owner", f"REVOKE USAGE ON SCHEMA fencepost FROM web; {MIGRATION}; {GUARDED}")
+    execute("other", f"{SHOW_TOKEN}; INSERT INTO t VALUES (1)")
+    assert postgres.query("SELECT v FROM t") == [(1,)]
+
+
 @pytest.mark.parametrize("installer", ["owner", "admin"])
 def test_functions_still_serve_a_role_without_rights_on_their_tables(execute, postgres, installer):
     execute(installer, f"{MIGRATION}; {scripts.POSTGRES}; {GUARDED}")
