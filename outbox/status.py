@@ -187,6 +187,8 @@ class ResourceStatus(Struct, kw_only=True):
     dead: int
     in_doubt: int
     stale_refusals: int
+    claim_refused: bool | UnsetType = UNSET
+    """Present if the resource has answered the leader's latest claim with a refusal."""
     fence_mode: Mode | None
     last_error: str
     health: Health | None = None

@@ -285,6 +285,7 @@ class EffectsCoordinator:
             in_doubt=counts.get(CommandState.IN_DOUBT, 0),
             states={state.value: counts.get(state, 0) for state in CommandState},
             stale_refusals=self.stale_refusals[name],
+            claim_refused=(session and session.claim_refused) or UNSET,
             fence_mode=seen_mode(resource),
             last_error=session.last_error if session else "",
             health=session.health(self.now_ns()) if session else None,

@@ -92,6 +92,7 @@ class ResourceSession:
         """
         self.retry: asyncio.TimerHandle | None = None
         self.overdue: asyncio.TimerHandle | None = None
+        self.claim_refused = False
         self.last_error = ""
         self.blocked = False
         """Whether the resource must not be used, for example because the feature level is too low. It is then not
@@ -307,7 +308,7 @@ class ResourceSession:
         if self.retry is not None:
             self.retry.cancel()
             self.retry = None
-        self.claiming = True
+        self.claiming, self.claim_refused = True, False
         self.enter(ActivationState.FENCING)
         policy = self._managed.definition.activation
         if policy.required and self.overdue is None and not self._overtaken:
@@ -346,7 +347,7 @@ class ResourceSession:
         }
 
     def _claimed(self, previous: Fence | None, error: BaseException | None) -> None:
-        self.claiming = False
+        self.claiming, self.claim_refused = False, isinstance(error, FenceError)
         if self._authority.revoked or self.blocked:
             return
         if error is not None:

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from fencepost.base.errors import WrongCluster
+from fencepost.base.errors import ResourceUnavailable, WrongCluster
 from fencepost.cli.payload import parse_time
 
 from .nodes import Cluster
@@ -135,17 +135,18 @@ def test_every_time_format_that_an_error_suggests_is_accepted(text: str) -> None
 
 
 @pytest.mark.slow
-def test_claim_with_wait_fails_if_it_is_refused(fresh: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("error", "plain_code"), [(WrongCluster, 8), (ResourceUnavailable, 0)])
+def test_claim_fails_if_it_is_refused_and_with_wait_also_in_an_outage(fresh, monkeypatch, error, plain_code):
     async def refuse(*_: object) -> None:
-        raise WrongCluster("the ledger belongs to another cluster")
+        raise error("not this time")
 
     effects = fresh.nodes["n1"].effects
     with monkeypatch.context() as patch:
         patch.setattr(effects.resources["ledger"], "claim", refuse)
-        begun = run("resource", "claim", "ledger", "--endpoints", fresh.endpoints)
-        assert (begun.exit_code, "the claim has begun" in begun.output) == (0, True)
+        plain = run("resource", "claim", "ledger", "--endpoints", fresh.endpoints)
+        assert (plain.exit_code, "the claim has begun" in plain.output) == (plain_code, not plain_code)
         result = run("resource", "claim", "ledger", "--wait", "--timeout", "1s", "--endpoints", fresh.endpoints)
-    assert (result.exit_code, result.stdout, "another cluster" in result.stderr) == (8, "", True)
+    assert (result.exit_code, result.stdout, "not this time" in result.stderr) == (8, "", True)
     assert run("resource", "claim", "ledger", "--wait", "--endpoints", fresh.endpoints).exit_code == 0
 
 

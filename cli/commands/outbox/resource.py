@@ -11,8 +11,7 @@ from ....api.method import to_wire
 from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed
-from ....base.replies import Token
-from ....outbox.status import Paused
+from ....outbox.status import Paused, ResourceStatus
 from ....transport.client.api import Client
 from ...app import Session, confirm, dry_run_option, subcommand, yes_option
 from ...output import Column
@@ -23,6 +22,7 @@ from ..health.status_notes import guarantee_warnings, pending_column, scheduled_
 RELEASE_TIMEOUT_S = 300.0
 """The timeout of ``resource release``, which deletes another cluster's records from the ledger and can be slow."""
 CLAIM_TIMEOUT_S = 10.0
+_REFUSAL_WAIT_S = 2.0
 _POLL_S = 0.1
 
 _COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation", "error")
@@ -104,29 +104,34 @@ def _show_pause(session: Session, reply: Paused) -> None:
     examples=("fencepost resource claim ledger", "fencepost resource claim ledger --wait -o json"),
     short_help="Claim a resource's fence again.",
     help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
-    "has an older token. Nothing is executed there until the claim succeeds, and the leader keeps trying.",
+    "has an older token. Nothing is executed there until the claim succeeds, and the leader keeps trying. Exit "
+    "code 8 if the resource refuses the claim within two seconds.",
 )
 @click.argument("name", shell_complete=resource_names)
 @click.option("--wait", is_flag=True, help="Wait for the claim. Exit code 8 if it has not succeeded within --timeout.")
 async def claim(session: Session, name: str, wait: bool) -> None:
     deadline = session.deadline(CLAIM_TIMEOUT_S)
+    until = deadline if wait else min(deadline, time.monotonic() + _REFUSAL_WAIT_S)
     async with session.client(timeout_s=CLAIM_TIMEOUT_S) as client:
         claimed = await client.ask(ClaimResource(name))  # The leader replies as soon as it has begun the claim.
-        if wait:  # Another leader may make the claim, with its own token.
-            claimed.token = await _token_once_claimed(client, name, deadline) or claimed.token
-    footer = [] if wait else ["the claim has begun; --wait tells whether it succeeds"]
+        found = await _status_once_claimed(client, name, until)
+    is_claimed = found is not None and found.activation == "active"
+    if not is_claimed and (wait or (found and found.claim_refused)):
+        error = (found and found.last_error) or "the resource has not answered"
+        raise CheckFailed(f"resource {name!r} is not claimed: {error}", next_step="fencepost status")
+    claimed.token = (found and is_claimed and found.token) or claimed.token  # Another leader may have made the claim.
+    footer = [] if is_claimed else ["the claim has begun; --wait tells whether it succeeds"]
     session.render.show("ResourceClaim", claimed, ("resource", "token"), footer=footer)
 
 
-async def _token_once_claimed(client: Client, name: str, deadline: float) -> Token | None:
-    error = "the resource has not answered"
-    # An error in the status may be that of an earlier claim, so only the deadline ends the wait.
-    while (found := (await client.status()).resources.get(name)) is None or found.activation != "active":
-        error = (found and found.last_error) or error
-        if time.monotonic() >= deadline:
-            raise CheckFailed(f"resource {name!r} is not claimed: {error}", next_step="fencepost status")
+async def _status_once_claimed(client: Client, name: str, until: float) -> ResourceStatus | None:
+    """Also returns once the claim is refused, or the time is over. Any other error may be that of an earlier claim."""
+    while True:
+        found = (await client.status()).resources.get(name)
+        is_answered = found and (found.activation == "active" or (found.claim_refused and found.last_error))
+        if is_answered or time.monotonic() >= until:
+            return found
         await asyncio.sleep(_POLL_S)
-    return found.token
 
 
 @subcommand(
