@@ -21,6 +21,8 @@ from fencepost.base.logs import redirect
 
 ROOT = Path(__file__).resolve().parent.parent
 
+collect_ignore = ["compat"]  # It has a runner of its own, and importing one of its programs would run it.
+
 KEPT_VARIABLES = frozenset({"FENCEPOST_CONFORMANCE", "FENCEPOST_HISTORIES", "FENCEPOST_DATA", "FENCEPOST_CRASHSTATES"})
 """Variables that locate test data. All other FENCEPOST_* variables configure the program and are removed."""
 

@@ -28,6 +28,9 @@ ALLOWED: dict[str, str] = {
 }
 """The allowed sleeps, as `file::function`, each with its reason."""
 
+COMPAT = ROOT / "tests" / "compat"
+"""Programs of users, which pytest does not run. They may import no helper of the tests, so they poll by themselves."""
+
 
 def sleeps(source: str, file: str) -> Iterator[tuple[str, int]]:
     """Yield (`file::function`, line) for each call of sleep. `asyncio.sleep(0)` only yields and is not counted."""
@@ -50,6 +53,8 @@ def sleeps(source: str, file: str) -> Iterator[tuple[str, int]]:
 def test_no_test_sleeps() -> None:
     found: list[str] = []
     for path in files_of_the_tests():
+        if COMPAT in path.parents:
+            continue
         file = path.relative_to(ROOT).as_posix()
         for place, line in sleeps(path.read_text(encoding="utf-8"), file):
             if place not in ALLOWED:
