@@ -11,6 +11,8 @@
 #   make judge     a shop on real processes under faults, judged from outside; see ARGS=--help
 #   make store     a store on SQLite in five processes, under faults and an upgrade; see ARGS=--help
 #   make bank      20,000 withdrawals of examples/bank in five processes, under faults; see ARGS=--help
+#   make compat    the programs and data of every release against this source; see tests/compat/README.md
+#   make baseline  record this version for `make compat`; a step of a release
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
@@ -30,7 +32,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox judge store bank soak bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge store bank compat baseline soak bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -84,6 +86,15 @@ store: $(VENV)/dev.stamp
 
 bank: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.bank $(ARGS)
+	@$(TOOK)
+
+compat baseline: TRIED = FP=$(CURDIR)/$(VENV)/bin/fencepost PY=$(CURDIR)/$(PY)
+
+compat: $(VENV)/dev.stamp
+	$(TRIED) tests/compat/check $(ARGS)
+
+baseline: $(VENV)/dev.stamp
+	$(TRIED) tests/compat/make-baseline.sh $(ARGS)
 	@$(TOOK)
 
 soak: $(VENV)/dev.stamp
