@@ -95,7 +95,7 @@ def _content(entry: Entry) -> dict[str, Any]:
         if entry.kind == EntryKind.CONFIGURATION:
             return {"type": "configuration", **to_wire(Membership.of(decode_configuration(entry.data)))}
         if entry.kind == EntryKind.CLUSTER:
-            return {name: value for name, value in to_builtins(decode_change(entry)).items() if name != "sha256"}
+            return _cluster(entry)
         if entry.kind == EntryKind.COORDINATION:
             return _lease(coordination.decode(entry))
         if entry.kind == EntryKind.OUTBOX:
@@ -113,6 +113,15 @@ def _content(entry: Entry) -> dict[str, Any]:
 
 def _type_of(record: object) -> str:
     return next(name for kind, name in TYPES.items() if isinstance(record, kind))
+
+
+def _cluster(entry: Entry) -> dict[str, Any]:
+    content = {name: value for name, value in to_builtins(decode_change(entry)).items() if name != "sha256"}
+    # From feature level 6, a disagreement is stored without words. Scripts of 0.5.0 still read these two fields.
+    for found in content.get("record", {}).get("disagreements", ()):
+        found.setdefault("message", f"{content['key']} disagrees with the log ({found['evidence']})")
+        found.setdefault("remedy", "fencepost status")
+    return content
 
 
 def _lease(change: coordination.Change) -> dict[str, Any]:

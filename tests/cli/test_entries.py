@@ -91,3 +91,18 @@ def test_a_command_with_metadata_has_the_type_of_any_other_command() -> None:
     row = entry_json(Entry(7, 3, int(EntryKind.OUTBOX), 1, encode(command)))
     assert (row["content"]["type"], row["content"]["metadata"]) == ("command", {"tenant": "t1"})
     assert summary(row) == "command a: ledger credit"
+
+
+@pytest.mark.parametrize(
+    ("words", "shown"),
+    [
+        ({}, ("source app disagrees with the log (stamp 1 before 2)", "fencepost status")),
+        ({"message": "stored", "remedy": "too"}, ("stored", "too")),
+    ],
+)
+def test_a_disagreement_has_a_message_and_a_remedy_at_every_level(words: dict, shown: tuple[str, str]) -> None:
+    found = {"loss": "database", "evidence": "stamp 1 before 2", "incarnation": 1, "index": 5, **words}
+    change = {"type": "counterpart", "key": "source app", "term": 3, "record": {"disagreements": [found]}}
+    row = entry_json(Entry(7, 3, int(EntryKind.CLUSTER), 1, json.dumps(change).encode()))
+    (found,) = row["content"]["record"]["disagreements"]
+    assert (found["message"], found["remedy"]) == shown
