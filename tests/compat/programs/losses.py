@@ -61,7 +61,7 @@ def told(text):
     return text
 
 
-def fp(line, code=0):
+def fp(line, code=0, tell=told):
     """Exit code 4 means that nothing was done, as while the leader still looks for losses."""
     words, variables = [*FP, *line.split(), "-o", "json"], os.environ | {"FENCEPOST_ENDPOINTS": PORTS["client"]}
     for _ in range(4):
@@ -69,7 +69,7 @@ def fp(line, code=0):
         if done.returncode != 4:
             break
     assert done.returncode == code, f"fencepost {line}: exit code {done.returncode}, not {code}"
-    return json.loads(told(done.stdout.decode()) or "{}")
+    return json.loads(tell(done.stdout.decode()) or "{}")
 
 
 def get(path):
@@ -149,7 +149,8 @@ def a_failed_follow_up():
         until(lambda: causes(client), {"failed-follow-up"})
         assert client.get(client.get("sent").follow_ups[0].id).discardable, "it is not discardable"
         fp("check health --strict", 8)
-        fp("command discard --state failed --yes")
+        # This decision changes no state, so it lacks the optional entry_index that the recorded decisions all have.
+        equal([each["did"] for each in fp("command discard --state failed --yes", tell=str)["items"]], ["discarded"])
         until(lambda: causes(client), set())
 
 
