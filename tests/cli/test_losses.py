@@ -50,7 +50,7 @@ def test_programs_get_every_loss(cluster: Cluster) -> None:
     body = json.loads(cli(cluster, "losses", "-o", "json").stdout)
     assert ([row["id"] for row in body["items"]], body["next_after"]) == (IDS, None)
     first = cli(cluster, "losses", "-o", "tsv").stdout.splitlines()[1]
-    assert first == "pay-0\trow\tshop\tbank\tpay\ta\tcommitted\t\ttrue\ttrue\tfalse\ttrue"
+    assert first == "pay-0\trow\tshop\tbank\tpay\ta\tcommitted\t\ttrue\ttrue\tfalse\ttrue\tfalse"
 
 
 def test_shortened_list_says_how_to_continue(cluster: Cluster) -> None:
