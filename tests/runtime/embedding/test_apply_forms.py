@@ -41,7 +41,7 @@ def bare(self, context, command: Add): ...
         staticmethod(lambda index, term, command: None),
         classmethod(lambda cls, index, term, command: None),
         functools.partialmethod(lambda self, mode, index, term, command: None, "fast"),
-        functools.partial(lambda index, term, command: None),
+        staticmethod(functools.partial(lambda index, term, command: None)),  # From Python 3.14, a partial gets self.
         functools.singledispatchmethod(Counters.apply),
         functools.cache(Counters.apply),
         max,
