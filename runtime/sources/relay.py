@@ -362,4 +362,10 @@ async def _using(table: Table, work: Callable[[], Coroutine[Any, Any, None]]) ->
     try:
         await work()
     finally:
-        await table.close()
+        # ``work`` may have seen ``stop`` before the cancellation arrives. The node must still wait for the connection
+        # to close, because SQLite then writes to a file that the application may be about to replace.
+        closing = asyncio.ensure_future(table.close())
+        try:
+            await asyncio.shield(closing)
+        finally:
+            await closing
