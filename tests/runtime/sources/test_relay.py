@@ -198,13 +198,13 @@ async def test_refused_rows_are_retried_once_their_effect_is_defined(shop):
     shop.execute("CREATE TABLE books(id text)")
     shop.insert("{}", resource="books", operation_id="early")
     async with shop.node():
-        assert "fencepost node reload" in (await shop.status(refused=1))["health"]["remedy"]
+        assert "fencepost node reload" in (await degraded(shop, refused=1))["remedy"]
     async with shop.node(BOOKS.format(keys=shop.keys)):
         await eventually_async(lambda: shop.execute("SELECT id FROM books").fetchall() == [("early",)])
 
 
 async def degraded(shop, **counts):
-    """The source's health, once the resource's first failure has degraded it."""
+    """The source's health, once it is degraded. The relay's thread may count a row before health has seen it."""
 
     async def look():
         health = (await shop.status(**counts))["health"]
