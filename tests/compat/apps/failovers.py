@@ -278,7 +278,8 @@ def restored() -> None:
             reached(identity, state)
         assert sorted(each for each in calls() if each in ENDED) == ["away", "declined"], f"the calls are {calls()}"
         assert "Karte abgelehnt" in client.get("declined").error, "the error of a failed command is gone"
-        until(losses, lost_in("standing", "undone"), "the losses in the backup")
+        # The backup also lists the effect that go_on has redone since. The restored cluster must find that it is back.
+        until(losses, lost_in("standing"), "the losses in the backup")
 
 
 if __name__ == "__main__":
