@@ -120,7 +120,7 @@ def ask_leader(method: str, parameters: dict) -> dict:
         except Busy:
             if time.monotonic() > end:
                 raise
-            time.sleep(0.1)
+            time.sleep(0.1)  # BUSY lasts while the leader looks for losses, and nothing announces its end.
 
 
 def reached(identity: str, state: str):

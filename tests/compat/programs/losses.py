@@ -51,7 +51,7 @@ def equal(found, wanted):
 def until(ask, wanted):
     end = time.monotonic() + 60
     while (found := ask()) != wanted and time.monotonic() < end:
-        time.sleep(0.1)
+        time.sleep(0.1)  # The public interface has no event to wait for.
     equal(found, wanted)
 
 
