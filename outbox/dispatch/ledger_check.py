@@ -6,7 +6,8 @@ command starts meanwhile, because new records would hide the gap.
 
 Handlers that connect for each call can pass through a failover without any error. While commands succeed, a
 sample is therefore looked up once a second: the successes since the previous sample, up to a page, and one of that
-sample. If any is missing, a check runs that goes back at least to the previous sample.
+sample. If any is missing, a check runs that goes back at least to the previous sample. It also runs if the ledger was
+late with an answer, and more than a page has succeeded since.
 """
 
 from __future__ import annotations
@@ -66,6 +67,8 @@ class LedgerCheck:
         self._sample: list[CommandRecord] = []
         """The newest successes that the ledger had when it was last asked."""
         self._samples_due = 0
+        self._is_late = False
+        """Whether the latest sample had no answer when the next one was due."""
 
     @property
     def _is_possible(self) -> bool:
@@ -130,7 +133,11 @@ class LedgerCheck:
                 break
             yield self._next_turn
         asked = [*newest[:PAGE], *self._sample]
-        if self._proven_lost(asked, (yield from self._look_up(asked)), []):
+        has_gap = self._is_late and len(newest) >= PAGE and newest[PAGE - 1].finished_ns > since_ns
+        self._is_late = True  # A look-up that fails does not come back here.
+        answers = yield from self._look_up(asked)
+        self._is_late = self._context.node_loop.cluster_time_ns() > self._next_ns
+        if has_gap or self._proven_lost(asked, answers, []):
             self.require()
         elif newest:
             self._sample = newest[:1]
@@ -152,7 +159,8 @@ class LedgerCheck:
             yield from self._record(LossStatus.OPEN, lost)
             if whole >= PAGE and page and page[-1].finished_ns < back_to_ns:
                 break
-        self._sample, self._required, self._blocking = sample, False, False
+        self._sample = sample
+        self._required = self._blocking = self._is_late = False
 
     def _end_returned(self) -> _Steps[None]:
         """End the losses whose effects are back, because the right database is."""

@@ -36,7 +36,7 @@ _GIVEN_UP = frozenset({CommandState.FAILED, CommandState.DEAD, CommandState.CANC
 
 
 class Ending(msgspec.Struct, frozen=True):
-    """The state of a command that was given up or was to be cancelled. After a redrive, that state is unfinished."""
+    """The state of a command that was given up or was to be cancelled. A redrive or redo makes it unfinished."""
 
     id: str
     digest: bytes
@@ -171,14 +171,14 @@ class EndingKeeper:
 
 
 def _has_changed(command: CommandRecord, since_ns: int) -> bool:
-    """Whether the command was given up or redriven since this time, or has changed under a request to cancel it."""
+    """Whether the command was given up or run again since this time, or has changed under a request to cancel it."""
     rows = command.rows
     if command.cancel_ns:
         return max(command.cancel_ns, rows[-1].time_ns) >= since_ns
     if not rows or rows[-1].time_ns < since_ns:
         return False
     for row in reversed(rows):
-        if row.state in _GIVEN_UP:
+        if row.state in _GIVEN_UP or (row.state == CommandState.SUCCEEDED and row is not rows[-1]):
             return True
         if row.time_ns < since_ns:
             break

@@ -6,8 +6,10 @@ import json
 
 import pytest
 
+from fencepost.base.errors import ResourceUnavailable
 from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
+from fencepost.jepsen.sim.effects import ResourceClient
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
 from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Redo, Retention
@@ -245,6 +247,22 @@ def test_cancellation_of_a_lost_effect_outlasts_a_restore(shop):
     assert (shop.call("cluster.redo", resource="db").value["skipped"], shop.executions()["unwanted"]) == (1, 0)
 
 
+@pytest.mark.parametrize("shop", [{"keep_rows": True}], indirect=True)
+def test_redo_in_spite_of_a_cancellation_outlasts_a_restore(shop):
+    numbers = itertools.count(1)
+    shop.resources["db"].inner._effects["credit"] = lambda _: b"%d" % next(numbers)
+    backup = shop.save_log()
+    shop.order("wanted")
+    lose(shop)
+    shop.call("command.cancel", id="wanted")
+    shop.call("cluster.redo", resource="db", ids=["wanted"])
+    shop.put_log(backup)
+    shop.recover(2)
+    shop.work(6)
+    command = shop.node("n1").machine.commands["wanted"]
+    assert (command.result, shop.executions()["wanted"], shop.findings()) == (b"2", 1, [])
+
+
 def test_redo_names_a_command_that_waits_behind_a_scheduled_one(shop):
     shop.order("grant")
     shop.order("expire", in_s=3600)
@@ -381,6 +399,33 @@ def test_effect_that_was_lost_between_two_samples_is_found_below_newer_ones(shop
     shop.resources["db"].restore(saved)
     for number in range(60):
         shop.order(f"new-{number}", lane="")
+    shop.work(4)
+    assert shop.losses() == [("effect", "lost")]
+
+
+@pytest.mark.parametrize("is_slow", [False, True], ids=["refused", "slow"])
+def test_effect_that_was_lost_while_no_sample_was_answered_is_found(shop, monkeypatch, is_slow):
+    ledger, look_up, is_busy = shop.resources["db"], ResourceClient._look_up_successes, True
+
+    async def once_free(client, successes):
+        while is_busy:
+            if not is_slow:
+                raise ResourceUnavailable("the pool has no free connection")
+            await client.fence()
+        return await look_up(client, successes)
+
+    monkeypatch.setattr(ResourceClient, "_look_up_successes", once_free)
+    shop.order("sampled")
+    shop.work(1)
+    saved = ledger.backup()
+    shop.order("lost")
+    shop.run_until(lambda: shop.executions()["lost"])
+    ledger.restore(saved)
+    for number in range(300):
+        shop.order(f"new-{number}", lane="")
+    shop.run_until(lambda: len(shop.executions()) == 302)
+    shop.work(1)
+    is_busy = False
     shop.work(4)
     assert shop.losses() == [("effect", "lost")]
 
