@@ -97,14 +97,14 @@ async def _submit(
     )
     async with client, names:
         use_strict_lanes(client)
-        target = await Target.look_up(client, resource, effect, timeout_s)
+        check_names = options["check_names"]
+        target = await Target.look_up(client, resource, effect, timeout_s, needed=check_names)
         if dry_run and target.unknown_name:
             render.warning(target.unknown_name)
         elif dry_run and target.failure:
             render.warning(f"the payloads are not compared with the effect: {target.failure}")
         if not dry_run and not options["allow_missing_fields"]:
             rows = with_checked_header(rows, target, client, render.warning)
-        check_names = options["check_names"]
         submitter = DryRun(target, check_names=check_names) if dry_run else ReplayingRounded(client, render.warning)
         asks = is_scheduled if wait is Wait.DONE and target.may_have_scheduled else None
         run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem, asks)

@@ -31,13 +31,16 @@ class Target:
     is_paused: bool = False
 
     @classmethod
-    async def look_up(cls, client: Client, resource: str, effect: str, timeout_s: float) -> Target:
-        target, timeout_s = cls(), min(timeout_s, LOOKUP_S)
+    async def look_up(cls, client: Client, resource: str, effect: str, timeout_s: float, *, needed: bool) -> Target:
+        """If the answer is ``needed``, this waits for all of ``timeout_s``, and fails without the leader's status."""
+        target, timeout_s = cls(), timeout_s if needed else min(timeout_s, LOOKUP_S)
 
         async def ask_status() -> None:
             try:
                 resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
             except FencepostError:
+                if needed:
+                    raise
                 return
             target.unknown_name = unknown_name(resources, resource, effect)
             target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0

@@ -289,6 +289,12 @@ def test_a_dry_run_warns_of_a_misspelt_name_and_fails_for_it_on_request(cluster,
     assert f"did you mean {hint}" in body["problems"][0]["message"]
 
 
+def test_a_dry_run_fails_if_it_cannot_check_the_names_on_request(tmp_path):
+    words = ("submit", "ledger", "credit", "--bulk", write(tmp_path / "rows", [{"id": "d1"}]), "--dry-run")
+    words += ("--endpoints", unused_address(), "--timeout", "200ms")
+    assert (run(*words).exit_code, run(*words, "--check-names").exit_code) == (0, 3)
+
+
 EFFECTS_WITH_FIELDS = """
 [resources.sql]
 kind = "sqlite"

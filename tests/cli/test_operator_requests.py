@@ -7,8 +7,9 @@ import time
 
 import pytest
 
-from fencepost.base.errors import ResourceUnavailable, WrongCluster
+from fencepost.base.errors import NoLeader, ResourceUnavailable, WrongCluster
 from fencepost.cli.payload import parse_time
+from fencepost.transport.client.api import Client
 
 from .nodes import Cluster
 from .running import error_of, run, run_json
@@ -148,6 +149,16 @@ def test_claim_fails_if_it_is_refused_and_with_wait_also_in_an_outage(fresh, mon
         result = run("resource", "claim", "ledger", "--wait", "--timeout", "1s", "--endpoints", fresh.endpoints)
     assert (result.exit_code, result.stdout, "not this time" in result.stderr) == (8, "", True)
     assert run("resource", "claim", "ledger", "--wait", "--endpoints", fresh.endpoints).exit_code == 0
+
+
+@pytest.mark.slow
+def test_claim_that_has_begun_fails_for_a_lost_leader_only_with_wait(fresh, monkeypatch):
+    async def no_leader(*_, **__):
+        raise NoLeader("no node leads")
+
+    monkeypatch.setattr(Client, "status", no_leader)
+    words = ("resource", "claim", "ledger", "--endpoints", fresh.endpoints)
+    assert (run(*words).exit_code, run(*words, "--wait").exit_code) == (0, 4)
 
 
 @pytest.mark.parametrize("flags", [(), ("--dry-run",)])

@@ -10,7 +10,7 @@ import click
 from ....api.method import to_wire
 from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
 from ....api.status import GetStatus
-from ....base.errors import CheckFailed
+from ....base.errors import CheckFailed, FencepostError
 from ....outbox.status import Paused, ResourceStatus
 from ....transport.client.api import Client
 from ...app import Session, confirm, dry_run_option, subcommand, yes_option
@@ -114,7 +114,12 @@ async def claim(session: Session, name: str, wait: bool) -> None:
     until = deadline if wait else min(deadline, time.monotonic() + _REFUSAL_WAIT_S)
     async with session.client(timeout_s=CLAIM_TIMEOUT_S) as client:
         claimed = await client.ask(ClaimResource(name))  # The leader replies as soon as it has begun the claim.
-        found = await _status_once_claimed(client, name, until)
+        try:
+            found = await _status_once_claimed(client, name, until)
+        except FencepostError:
+            if wait:
+                raise
+            found = None
     is_claimed = found is not None and found.activation == "active"
     if not is_claimed and (wait or (found and found.claim_refused)):
         error = (found and found.last_error) or "the resource has not answered"
@@ -127,7 +132,7 @@ async def claim(session: Session, name: str, wait: bool) -> None:
 async def _status_once_claimed(client: Client, name: str, until: float) -> ResourceStatus | None:
     """Also returns once the claim is refused, or the time is over. Any other error may be that of an earlier claim."""
     while True:
-        found = (await client.status()).resources.get(name)
+        found = (await client.status(timeout_s=max(until - time.monotonic(), _REFUSAL_WAIT_S))).resources.get(name)
         is_answered = found and (found.activation == "active" or (found.claim_refused and found.last_error))
         if is_answered or time.monotonic() >= until:
             return found
