@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from itertools import islice
+from collections.abc import Iterator
+from heapq import nlargest
+from itertools import chain, islice
+from operator import itemgetter
 
 from ...base.units import SECOND
 from ...raft.core.entry import Snapshot
@@ -14,7 +17,7 @@ from ..health.progress import ENDINGS_KEPT, ResourceProgress, WaitSearch
 from ..state.changes import Changes
 from ..state.follow_ups import find_command
 from ..state.machine import OutboxMachine
-from ..state.record import AT_REST
+from ..state.record import AT_REST, CommandRecord
 from .coordinator import EffectsCoordinator
 from .scans import SLICE, Scan, in_slices
 
@@ -24,6 +27,8 @@ REST_PER_COMMAND_NS = SECOND // 5000
 """The pause after a search, for each command that it visited. Searches then take a few percent of the loop at most."""
 QUEUED_EXAMINED = 16
 """How far to look for a command in the queue of follow-ups. Each item may cost a read of the archive."""
+RECALL_READ_COST = 10_000
+"""How much of the archive is read after a snapshot is loaded: at most 100 blocks, or 10 MB."""
 
 
 class ProgressWatch(LoopObserver):
@@ -55,12 +60,25 @@ class ProgressWatch(LoopObserver):
         self._recall_endings()
 
     def _recall_endings(self) -> None:
-        """A snapshot has each resource's last ending, and the commands that have ended but are not archived."""
-        for command in reversed(list(islice(reversed(self._machine.ended), ENDINGS_KEPT))):
-            pending = self._machine.pending[command.resource].values()
-            self._progress[command.resource].record([command], self._machine.last_applied, pending)
-        for name, ending in self._machine.last_endings.items():
+        """Record the latest endings in the histories of a snapshot's commands, and each resource's last one."""
+        machine = self._machine
+        tables = *machine.pending.values(), *machine.dead.values(), *machine.failed_follow_ups.values()
+        commands = chain(islice(self._finished(), ENDINGS_KEPT), *map(dict.values, tables))
+        endings = ((row.index, each) for each in commands for row in each.rows if row.state in AT_REST)
+        for index, command in reversed(nlargest(ENDINGS_KEPT, endings, key=itemgetter(0))):
+            self._progress[command.resource].record([command], index, machine.pending[command.resource].values())
+        for name, ending in machine.last_endings.items():
             self._progress[name].recall(*ending)
+
+    def _finished(self) -> Iterator[CommandRecord]:
+        """The finished commands, the latest first. The archive is read only if a command waits, and only briefly."""
+        yield from reversed(self._machine.ended)
+        archive = self._machine.archive
+        limit = archive.read_cost + RECALL_READ_COST if any(self._machine.pending.values()) else 0
+        for number in reversed(range(archive.first, archive.next_number)):
+            if archive.read_cost >= limit:
+                return
+            yield from (archive.record(number, at) for *_, at in reversed(list(archive.members(number))))
 
     def before_turn_ends(self, now: int) -> None:
         visited = 0

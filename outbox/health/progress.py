@@ -63,7 +63,9 @@ class ResourceProgress:
         for command in [each for each in changed if each.submitted_ns < old_ns]:
             rows = _rows_until(command, index)
             if command.lane and rows and rows[-1].state in AT_REST:
-                self._add_lane_ending(command, time_ns, by_attempt=_has_run_to_its_end(rows))
+                # A redrive may have moved the command to the end of its lane since then.
+                position = command.lane_position if command.lane_position <= index else command.index
+                self._add_lane_ending(command.lane, position, time_ns, by_attempt=_has_run_to_its_end(rows))
             if _has_run_to_its_end(rows):
                 self._add_ending(max(command.submitted_ns, command.not_before_ns))
         if len(self._lanes) > 4 * len(pending):
@@ -76,11 +78,11 @@ class ResourceProgress:
             self.ended_ns = ended_ns
             self._add_ending(due_ns)
 
-    def _add_lane_ending(self, command: CommandRecord, time_ns: int, *, by_attempt: bool) -> None:
-        endings = self._lanes.setdefault(command.lane, [])
-        while endings and (endings[-1][0] >= command.lane_position or by_attempt):
+    def _add_lane_ending(self, lane: str, position: int, time_ns: int, *, by_attempt: bool) -> None:
+        endings = self._lanes.setdefault(lane, [])
+        while endings and (endings[-1][0] >= position or by_attempt):
             endings.pop()
-        endings.append((command.lane_position, time_ns))
+        endings.append((position, time_ns))
         if len(endings) > ENDINGS_KEPT:
             # Merge the two oldest pairs. A command between them is then reported later, rather than too early.
             endings[:2] = [(endings[0][0], endings[1][1])]
@@ -119,8 +121,8 @@ class WaitSearch:
     limited_ns: int
     """When this leader began to count attempts for the rate limit."""
     snapshot_ns: int
-    """The time of the snapshot that this node has loaded. It knows few endings from before, and so assumes that the
-    line moved until then.
+    """The time of the snapshot that this node has loaded. It knows only some endings from before, and so assumes that
+    the line moved until then.
     """
     longest: Waiting | None = None
     _lanes: set[str] = field(default_factory=set)

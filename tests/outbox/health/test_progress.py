@@ -14,6 +14,7 @@ from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, Enqueued, encode
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.outbox.state.record import AT_REST
 from fencepost.raft.core.events import TakeSnapshot
 from fencepost.resources.common.outcomes import waits
 
@@ -302,6 +303,30 @@ def test_backlog_that_has_outlasted_many_leaders_raises_no_alarm_after_a_snapsho
         shop.until(lambda: bool(shop.leader().machine.ended) is not archived, within_s=20)
         shop.replace_leader(snapshot=True)
         assert (shop.stalled(), shop.alarms()) == ([], [])
+
+
+@pytest.mark.parametrize("first_is", ["archived", "dead", "redriven"])
+def test_snapshot_tells_when_a_command_became_the_first_of_its_lane(first_is):
+    with Shop(Retryable("503") if first_is != "archived" else None, attempts=1) as shop:
+        shop.active_leader()
+        shop.schedule("bad", 3 * STALL_S, lane="k")
+        shop.advance(0.1)
+        shop.order("next", lane="k", effect="undefined")
+        shop.advance(0.1)
+        for _ in range(CRASH_LOOP_TERMS):
+            shop.replace_leader()
+        shop.until(lambda: shop.leader().machine.commands["bad"].state in AT_REST, within_s=3 * STALL_S)
+        ended_ns = shop.now_ns
+        if first_is == "archived":
+            shop.order(*map(str, range(20)))
+            shop.until(lambda: "bad" not in shop.leader().machine.by_id)
+        elif first_is == "redriven":
+            shop.reply(shop.leader(), "command.redrive", id="bad")
+        shop.replace_leader(snapshot=True)
+        shop.advance(STALL_S - 1 - (shop.now_ns - ended_ns) / S)
+        assert shop.stalled() == []
+        shop.advance(2)
+        assert shop.stalled() == ["next"]
 
 
 def test_retry_that_waits_for_its_turn_behind_a_backlog_raises_no_alarm():
