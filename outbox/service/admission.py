@@ -81,7 +81,7 @@ class Admission:
 
     def __init__(self, state: OutboxState, limits: Callable[[str], Limits | None]) -> None:
         self._state = state
-        self._limits = limits
+        self.limits = limits
         self._proposed: Counter[_Pool] = Counter()
         self._proposed_bytes: Counter[_Pool] = Counter()
         """``_proposed`` and ``_proposed_bytes`` count the commands that were admitted but are not yet applied."""
@@ -127,7 +127,7 @@ class Admission:
                 own_kind = _BEHIND if is_behind else _DUE
             if command.resource != resource or own_kind is not kind:
                 resource, kind = command.resource, own_kind
-                name = resource if self._limits(resource) else UNDEFINED
+                name = resource if self.limits(resource) else UNDEFINED
                 room = reservation.get((name, kind)) or self._room(name, kind)
                 reservation[name, kind] = room
                 if name == UNDEFINED:
@@ -167,7 +167,7 @@ class Admission:
         refusals: dict[int, str] = {}
         found: dict[Fed, tuple[str, _Room, str]] = {}
         for key in dict.fromkeys(chain.from_iterable(demands)):
-            name = key.resource if self._limits(key.resource) else UNDEFINED
+            name = key.resource if self.limits(key.resource) else UNDEFINED
             kind = _SCHEDULED if key.is_scheduled else _DUE
             room = reservation.setdefault((name, kind), self._room(name, kind))
             found[key] = name, room, self._target_reason(key[:2]) or self._behind_reason(key)
@@ -225,7 +225,7 @@ class Admission:
         return self._share(name, _BEHIND, more, more_bytes)
 
     def _share(self, name: str, kind: _Kind, more: int = 0, more_bytes: int = 0) -> float:
-        limits, (commands, payload_bytes) = self._limits(name) or Limits(), self._used(name, kind)
+        limits, (commands, payload_bytes) = self.limits(name) or Limits(), self._used(name, kind)
         return max((commands + more) / limits.commands, (payload_bytes + more_bytes) / limits.payload_bytes)
 
     def _count(self, reservation: _Reservation, sign: int) -> None:
@@ -258,13 +258,13 @@ class Admission:
         return name and f"its follow-up has no room: {self._reason(name, _DUE, self._due_room(name))}"
 
     def _due_room(self, name: str) -> _Room:
-        return self._room(name if self._limits(name) else UNDEFINED, _DUE)
+        return self._room(name if self.limits(name) else UNDEFINED, _DUE)
 
     def _undefined(self) -> list[str]:
-        return [name for name, pending in self._state.pending.items() if pending and not self._limits(name)]
+        return [name for name, pending in self._state.pending.items() if pending and not self.limits(name)]
 
     def _room(self, name: str, kind: _Kind) -> _Room:
-        limits, own = self._limits(name) or Limits(), self._used(name, kind)
+        limits, own = self.limits(name) or Limits(), self._used(name, kind)
         if kind is _DUE and name != UNDEFINED and not self.backlog(name).scheduled:
             return _Room(limits.commands - own[0], limits.payload_bytes - own[1])  # The usual case is kept cheap.
         due, scheduled, behind = (own if each is kind else self._used(name, each) for each in _KINDS)
@@ -287,12 +287,12 @@ class Admission:
                 commands += backlog.scheduled if kind is _SCHEDULED else backlog.behind
                 payload_bytes += backlog.scheduled_bytes if kind is _SCHEDULED else backlog.behind_bytes
         for (each, is_scheduled), (count, size) in self._state.unplaced.commands.items():
-            if kind is (_SCHEDULED if is_scheduled else _DUE) and (each if self._limits(each) else UNDEFINED) == name:
+            if kind is (_SCHEDULED if is_scheduled else _DUE) and (each if self.limits(each) else UNDEFINED) == name:
                 commands, payload_bytes = commands + count, payload_bytes + size
         return commands, payload_bytes
 
     def _reason(self, resource: str, kind: _Kind, room: _Room) -> str:
-        limits = self._limits(resource)
+        limits = self.limits(resource)
         if limits is None:
             return f"the leader has no resource {resource!r}, and too many commands wait for undefined resources"
         limit = f"{limits.payload_bytes:,} bytes (max_pending_size)"

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from ...base.units import SECOND
 from ...outbox.service.admission import Admission
 from ...outbox.state.backlog import load_of
+from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.codec import Command
 from .table import Skipped, qualified
 
@@ -47,6 +48,8 @@ class _Wait(NamedTuple):
     lane: str
     position: int
     """That of the lane's last scheduled command when the wait began; 0 if it was not in the log yet."""
+    limits: Limits | None
+    """The resource's limits at that time. A reload that changes them ends the wait."""
 
 
 @dataclass(slots=True)
@@ -134,7 +137,8 @@ class Window:
     def _wait(self, command: Command) -> None:
         key = qualified(command.resource, command.lane)
         known = self._admission.backlog(command.resource).scheduled_lanes.get(command.lane)
-        self.waiting[key] = _Wait(command.resource, command.lane, known.positions[-1] if known else 0)
+        position = known.positions[-1] if known else 0
+        self.waiting[key] = _Wait(command.resource, command.lane, position, self._admission.limits(command.resource))
         self._overtaken.discard(key)
 
     def _end_waits(self) -> bool:
@@ -144,7 +148,9 @@ class Window:
             self._overtaken.clear()
         for key, wait in list(self.waiting.items()):
             known = self._admission.backlog(wait.resource).scheduled_lanes.get(wait.lane)
-            if known and not wait.position:
+            if wait.limits != self._admission.limits(wait.resource):
+                del self.waiting[key]
+            elif known and not wait.position:
                 self.waiting[key] = wait._replace(position=known.positions[-1])
             elif not known or known.positions[0] > wait.position:
                 del self.waiting[key]

@@ -20,11 +20,11 @@ class Cluster:
     """Commands never finish if their lane starts with "stuck" or if they are scheduled. All others finish at once."""
 
     def __init__(self):
-        self.state, self.index = OutboxState(), 0
+        self.state, self.index, self.limits = OutboxState(), 0, Limits(commands=50_000)
         self.elect()
 
     def elect(self):
-        self.window = Window(Admission(self.state, lambda name: Limits(commands=50_000)))
+        self.window = Window(Admission(self.state, lambda name: self.limits))
 
     def commit(self, command):
         if command.lane.startswith("stuck") or command.not_before_ns:
@@ -116,6 +116,15 @@ def test_rows_behind_scheduled_commands_keep_out_no_due_ones_and_wait_beyond_the
     assert not cluster.resume()
     cluster.state.backlogs["cards"].count(cluster.state.by_index[251], -1)
     assert (cluster.resume(), cluster.window.skipped) == (True, Skipped([], []))
+
+
+def test_a_higher_limit_ends_the_wait_of_rows_behind_a_scheduled_command(cluster):
+    cluster.limits = Limits(commands=8)
+    cluster.relay(["stuck"], not_before_ns=NEXT_WEEK)
+    assert (cluster.relay(["stuck"] * 10), cluster.resume()) == (4, False)
+    cluster.limits = Limits(commands=16)
+    assert (cluster.resume(), cluster.window.skipped) == (True, Skipped([], []))
+    assert (cluster.relay(["stuck"] * 6), cluster.resume()) == (4, False)
 
 
 def test_a_lane_behind_a_scheduled_row_of_the_same_batch_has_the_limit_of_a_lane(cluster):
