@@ -340,9 +340,13 @@ class Stage:
         """Whether this node's disk may be damaged. The nodes with intact disks must still be a quorum afterwards, in
         every configuration that any node has.
         """
-        if name in self.damaged or self.operator.busy:
+        # A member that is down may be the only one that has a change of the membership, and will come back with it.
+        seen = self.properties.ledger.nodes
+        members = [each for each in self.members() if each not in self.operator.absent]
+        if name in self.damaged or self.operator.busy or any(each not in seen for each in members):
             return False
-        configurations = [node.raft.configuration for node in self.world.up()]
+        changing = [raft for each in members if (raft := seen[each].raft).configuration_index > raft.commit_index]
+        configurations = [raft.configuration for raft in (*changing, *(node.raft for node in self.world.up()))]
         parts = [part for each in configurations for part in (each.voters, each.outgoing) if part]
         damaged = {*self.damaged, name}
         return all(len(damaged.intersection(part)) <= (len(part) - 1) // 2 for part in parts)
