@@ -62,7 +62,7 @@ class ResourceProgress:
         old_ns = time_ns - self._grain_ns
         for command in [each for each in changed if each.submitted_ns < old_ns]:
             rows = _rows_until(command, index)
-            if command.lane and rows and rows[-1].state in AT_REST:
+            if command.lane and _has_ended(rows):
                 # A redrive may have moved the command to the end of its lane since then.
                 position = command.lane_position if command.lane_position <= index else command.index
                 self._add_lane_ending(command.lane, position, time_ns, by_attempt=_has_run_to_its_end(rows))
@@ -166,6 +166,11 @@ class WaitSearch:
 def _rows_until(command: CommandRecord, index: int) -> Sequence[HistoryRow]:
     rows = command.rows
     return [each for each in rows if each.index <= index] if rows and rows[-1].index > index else rows
+
+
+def _has_ended(rows: Sequence[HistoryRow]) -> bool:
+    """Whether the last row is an ending, and not only a note on a command that had ended before."""
+    return len(rows) > 1 and rows[-1].state in AT_REST and rows[-1].state != rows[-2].state
 
 
 def _has_run_to_its_end(rows: Sequence[HistoryRow]) -> bool:

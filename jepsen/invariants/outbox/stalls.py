@@ -102,7 +102,8 @@ class StallsAreReported(Property):
     def _changed(self, command: CommandRecord, index: int) -> None:
         history = [row for row in command.history if row.index <= index]
         self._rows[command.index] |= {row.index: row for row in history}
-        if len(history) > 1 and history[-1].index == index and history[-1].state in AT_REST:
+        has_moved = len(history) > 1 and history[-1].index == index and history[-1].state != history[-2].state
+        if has_moved and history[-1].state in AT_REST:
             due_ns, by_attempt = _first_due_ns(command), history[-2].state == CommandState.DISPATCHED
             ending = _Ending(history[-1].time_ns, due_ns, command.lane, command.lane_position, by_attempt)
             self._endings[command.resource].append(ending)

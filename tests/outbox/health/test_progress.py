@@ -5,6 +5,7 @@ import pytest
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.outbox.dispatch.progress_watch import UNDEFINED_NAMES_MAX
+from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.dispatch.sources import SourceGate
 from fencepost.outbox.handlers import Permanent, Retryable
@@ -12,7 +13,7 @@ from fencepost.outbox.health import findings
 from fencepost.outbox.health.progress import CRASH_LOOP_TERMS, RATE_RESTARTS
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
-from fencepost.outbox.state.codec import Command, Enqueued, encode
+from fencepost.outbox.state.codec import Command, Enqueued, Uncertain, encode
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.outbox.state.record import AT_REST
 from fencepost.raft.core.events import TakeSnapshot
@@ -327,6 +328,17 @@ def test_snapshot_tells_when_a_command_became_the_first_of_its_lane(first_is):
         assert shop.stalled() == []
         shop.advance(2)
         assert shop.stalled() == ["next"]
+
+
+def test_note_on_a_dead_letter_does_not_end_the_stall_behind_it():
+    with Shop(Retryable("503"), attempts=1, on_dead=OnDead.BLOCK) as shop:
+        leader = shop.active_leader()
+        behind(shop)
+        shop.advance(STALL_S + 1)
+        dead = leader.machine.commands["bad"]
+        propose(leader.loop, Uncertain("ledger", leader.effects.acting.token, [dead.index], False))
+        shop.advance(0.5)
+        assert (dead.maybe_applied, shop.stalled()) == (True, ["next"])
 
 
 def test_retry_that_waits_for_its_turn_behind_a_backlog_raises_no_alarm():
