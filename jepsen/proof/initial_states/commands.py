@@ -22,7 +22,7 @@ def _become_leader(past: Past, log: Log, term: int, node: str) -> FencingToken:
 
 
 def _command(log: Log, term: int, number: int, resource: OutsideResource, lane: str = "") -> tuple[int, Command]:
-    effect = next(iter(resource.inner.effects))
+    effect = min(resource.inner.effects)
     command = Command(f"past-{number}", resource.name, effect, lane, b'{"amount":%d}' % number)
     return log.outbox(term, command), command
 

@@ -25,11 +25,19 @@ ROOT = Path(__file__).resolve().parents[3]
 BRIEF = Scale(safety_ns=6 * SECOND, quiet_heartbeats=6)
 
 DIGESTS = """
+import zlib
+from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.replay import run_plan
+from fencepost.jepsen.proof.run import Run
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
 for seed in (3, 4):
     result, run = run_plan(plan_of(seed, SHORT))
     print(result.digest, result.events, result.virtual_ns, sorted(result.faults.items()), result.failure)
+for name in INITIAL_STATES:
+    plan = plan_of(3, SHORT)
+    settings = {**plan.settings, "resources": "ledger keyed naked"}
+    disks = [host.disk for host in Run(plan._replace(hard_state=name, nodes=5, settings=settings)).world.hosts.values()]
+    print(name, [zlib.crc32(disk.read(path)) for disk in disks for path in disk.files()])
 """
 
 
