@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Iterator
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ....base.levels import RESUMED_LEVEL
@@ -81,6 +81,13 @@ class StallsAreReported(Property):
     def started(self, node: ObservedNode) -> None:
         snapshot = node.node.raft.snapshot
         self._snapshots_ns[node.name] = snapshot.last_time_ns if snapshot else 0
+        # An initial state or a restore brings a snapshot whose entries this record has not seen.
+        if (machine := node.node.machine).last_applied > self._seen_index:
+            rows = [(row.index, each) for each in machine.commands.values() for row in each.history]
+            for index, command in sorted(rows, key=itemgetter(0)):
+                if index > self._seen_index:
+                    self._changed(command, index)
+            self._seen_index = machine.last_applied
 
     def restored(self, node: ObservedNode, snapshot: Snapshot) -> None:
         self._snapshots_ns[node.name] = snapshot.last_time_ns
@@ -105,7 +112,8 @@ class StallsAreReported(Property):
         has_moved = len(history) > 1 and history[-1].index == index and history[-1].state != history[-2].state
         if has_moved and history[-1].state in AT_REST:
             due_ns, by_attempt = _first_due_ns(command), history[-2].state == CommandState.DISPATCHED
-            ending = _Ending(history[-1].time_ns, due_ns, command.lane, command.lane_position, by_attempt)
+            position = command.lane_position if command.lane_position <= index else command.index  # Before a redrive.
+            ending = _Ending(history[-1].time_ns, due_ns, command.lane, position, by_attempt)
             self._endings[command.resource].append(ending)
 
     # -- judging ------------------------------------------------------------------------------------
