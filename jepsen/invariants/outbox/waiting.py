@@ -57,6 +57,8 @@ class BoundedWait(Property):
         self._term = (0, 0)
         self._rows: dict[str, int] = {}
         """How long each row has waited without a reason under this leader, by operation id."""
+        self._full_ns: dict[str, int] = {}
+        """When each resource was last seen to use half of its limit."""
         self._commands: dict[str, dict[str, int]] = {name: {} for name in ledger.world.resources}
         """The same for commands, by resource. An outage of the resource starts their count again."""
         self._tried: dict[str, set[str]] = {}
@@ -137,15 +139,17 @@ class BoundedWait(Property):
         A relay that has met a backlog limit reads on when half of the commands have finished, or after a delay.
         Scheduled commands take no room from due ones, and neither do the commands behind them.
         """
-        world, full = self.ledger.world, dict[str, bool]()
+        world = self.ledger.world
+        for name, resource in world.resources.items():
+            if leader.machine.pending.get(name) and _is_half_full(leader, resource.spec):
+                self._full_ns[name] = world.now_ns
         for row in rows_first_in_lane(self.ledger, leader):
             on_end = world.on_end.get((row.resource, row.effect))
             names = (row.resource, *([on_end.resource] if on_end and on_end.resource in world.resources else []))
-            full |= {name: _is_half_full(leader, world.resources[name].spec) for name in names if name not in full}
-            if any(map(full.get, names)):
-                self._rows[row.operation_id] = -REFILL_NS
-            else:
-                yield row.operation_id
+            # The delay also holds for a row that has become the first of its lane only after the limit was met.
+            if (left_ns := max(self._full_ns.get(name, -REFILL_NS) for name in names) + REFILL_NS - world.now_ns) > 0:
+                self._rows[row.operation_id] = min(self._rows.get(row.operation_id, 0), -left_ns - LOOK_NS)
+            yield row.operation_id
 
 
 def rows_first_in_lane(ledger: Ledger, leader: SimNode) -> Iterator[Command]:
