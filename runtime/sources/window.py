@@ -37,7 +37,7 @@ FEW_LANES = 2000
 
 class Pause(NamedTuple):
     load: int
-    """The load when the pause began."""
+    """The load of the lane, or else of ``full``, when the pause began."""
     reason: str
     full: str
     """The resource that lacks room."""
@@ -176,7 +176,7 @@ class Window:
             self._wait(command)
         elif resource not in self.paused:
             full = self._admission.full_target((resource, command.effect)) or resource
-            self.paused[resource] = Pause(self._load(resource), reason, full)
+            self.paused[resource] = Pause(self._load(full), reason, full)
 
     def resume(self, now_ns: int, *, anyway: bool) -> bool:
         """End the pauses whose load has halved. Returns whether reading must start again at the first row."""
@@ -185,9 +185,10 @@ class Window:
             self._refill_at_ns = now_ns + _REFILL_NS
         if len(self._grown) > RESOURCE_COMMANDS_MAX:
             self._grown.clear()
-        for key, (before, *_) in list(self.paused.items()):
-            load = self._load(key)
-            if load <= before // 2 or (refill and "\n" not in key and load < RESOURCE_COMMANDS_MAX):
+        for key, (before, _, full) in list(self.paused.items()):
+            is_lane = "\n" in key
+            has_halved = self._load(key if is_lane else full) <= before // 2
+            if has_halved or (refill and not is_lane and self._load(key) < RESOURCE_COMMANDS_MAX):
                 self._grown[key], anyway = min(before * _GROWTH, LANE_COMMANDS_MAX), True
                 del self.paused[key]
         if refill or len(self.waiting) <= FEW_LANES:

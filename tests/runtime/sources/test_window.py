@@ -7,6 +7,7 @@ from fencepost.outbox.service.admission import Admission
 from fencepost.outbox.state.backlog import COMMAND_BYTES
 from fencepost.outbox.state.backlog_limits import Limits
 from fencepost.outbox.state.codec import Command
+from fencepost.outbox.state.on_end import OnEnd
 from fencepost.outbox.state.record import CommandRecord
 from fencepost.outbox.state.state import OutboxState
 from fencepost.runtime.sources.table import Skipped
@@ -76,6 +77,20 @@ def test_new_leader_relays_nothing_while_unfinished_commands_are_at_the_limit(cl
     assert cluster.relay(rows, **times) == limit
     cluster.elect()
     assert cluster.relay(rows[-100:], **times) == 0
+
+
+def test_pause_for_the_room_of_follow_ups_ends_when_their_resource_has_room(cluster):
+    cluster.limits = Limits(commands=4)
+    cluster.state.on_end["cards", "charge"] = OnEnd("mail", "send")
+    assert not cluster.resume()
+    cluster.relay(["stuck"] * 3)
+    mails = [CommandRecord(str(at), "mail", "send", "", b"{}", b"", at, 1, NOW) for at in range(10, 14)]
+    for each in mails:
+        cluster.state.place_record(each)
+    cluster.window.hold(Command("", "cards", "charge", "", b"{}"), NOW, "its follow-up has no room")
+    assert not cluster.resume()
+    cluster.state.backlogs["mail"].count_unscheduled(mails[:2], -1)
+    assert (cluster.resume(), cluster.window.paused) == (True, {})
 
 
 def test_counting_the_rows_that_do_not_fit_pauses_nothing(cluster):
