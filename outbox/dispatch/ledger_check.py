@@ -63,6 +63,8 @@ class LedgerCheck:
         self._answered_ns = 0
         """When the ledger answered the latest check. Reset to 0 once all sources have been read after that time."""
         self._error: BaseException | None = None
+        """Why the latest check failed. It stays while the next one waits, which begins at once after a timeout."""
+        self._is_reported = False
         self._next_ns = 0
         self._sample: list[CommandRecord] = []
         """The newest successes that the ledger had when it was last asked."""
@@ -78,6 +80,11 @@ class LedgerCheck:
     def is_due(self) -> bool:
         return self._required and self._is_possible
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether a failure was reported, and the ledger has not answered since. Claims may succeed meanwhile."""
+        return self._is_reported and self.is_due
+
     def require(self) -> None:
         """Begin a new check. The answers to an earlier one may be from before the database went back."""
         self._required = self._blocking = True
@@ -91,7 +98,7 @@ class LedgerCheck:
         if not (self._blocking or self._answered_ns) or not self._is_possible:
             return True
         if error := self._error:
-            self._error = None
+            self._error, self._is_reported = None, True
             self._on_trouble(error)
         return False
 
@@ -113,7 +120,6 @@ class LedgerCheck:
             return
         self._context.node_loop.wake()
         if error is None:
-            self._error = None
             with suppress(StopIteration):
                 steps.send(result)(partial(self._continue, steps))
                 return
@@ -154,6 +160,7 @@ class LedgerCheck:
             whole, has_lost = 0 if Found.NOT_APPLIED in answers else whole + len(page), has_lost or bool(lost)
             if is_first:
                 self._answered_ns, is_first = self._context.node_loop.cluster_time_ns(), False
+                self._error, self._is_reported = None, False
             # The successes of a quiet resource may lie deep in the archive. Its commands do not wait for that search.
             self._blocking = has_lost
             yield from self._record(LossStatus.OPEN, lost)

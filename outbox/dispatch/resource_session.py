@@ -236,7 +236,7 @@ class ResourceSession:
             interval_ns=self._managed.definition.dispatch.interval_ns,
             activation=self.state.value,
             inactive_ns=0 if self._inactive_since is None else context.clock.monotonic_ns() - self._inactive_since,
-            unreachable=bool(self.last_error) and not self._is_active(),
+            unreachable=(bool(self.last_error) and not self._is_active()) or self.ledger_check.is_failing,
             target_down=breakers.is_down(now_ns),
             breaker_holds=breakers.holds_back(queue),
             loop_blocked_s=context.runtime.blocked_s() if self.dispatcher.in_flight else 0,

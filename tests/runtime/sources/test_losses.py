@@ -430,6 +430,28 @@ def test_effect_that_was_lost_while_no_sample_was_answered_is_found(shop, monkey
     assert shop.losses() == [("effect", "lost")]
 
 
+def test_check_that_times_out_is_reported_while_it_holds_up_a_command(shop, monkeypatch):
+    async def time_out(client, _):
+        until_ns = shop.now_ns + 2 * SECOND
+        while shop.now_ns < until_ns:
+            await client.fence()
+        raise ResourceUnavailable("the ledger did not answer")
+
+    monkeypatch.setattr(ResourceClient, "_look_up_successes", time_out)
+    shop.call("resource.claim", name="db")
+    shop.order("held")
+    shop.work(3)
+    for _ in range(8):
+        shop.work(0.5)
+        assert [(each.cause, each.message) for each in shop.node("n1").health.findings()] == [
+            ("unavailable", "the ledger did not answer")
+        ]
+    assert not shop.executions()["held"]
+    monkeypatch.undo()
+    shop.work(6)
+    assert (shop.executions()["held"], shop.node("n1").health.findings()) == (1, [])
+
+
 def test_records_that_an_earlier_incarnation_may_have_pruned_are_not_missed(shop):
     shop.order("second")
     shop.work()
