@@ -55,7 +55,7 @@ class SimShop(World):
         if not self.up():
             self.start("n1")
             seconds += 2
-        end_ns = self.now_ns + seconds * SECOND
+        end_ns = self.now_ns + round(seconds * SECOND)
         while self.crash_after and self._run(end_ns - self.now_ns, lambda was=self._durable(): self._durable() != was):  # noqa: B008 - once for each step
             self.crash_after -= 1
             if not self.crash_after:

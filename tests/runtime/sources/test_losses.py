@@ -10,6 +10,7 @@ from fencepost.base.errors import ResourceUnavailable
 from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.effects import ResourceClient
+from fencepost.outbox.dispatch.ledger_check import LedgerCheck
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
 from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Redo, Retention
@@ -450,6 +451,18 @@ def test_check_that_times_out_is_reported_while_it_holds_up_a_command(shop, monk
     monkeypatch.undo()
     shop.work(6)
     assert (shop.executions()["held"], shop.node("n1").health.findings()) == (1, [])
+    monkeypatch.setattr(ResourceClient, "_look_up_successes", time_out)
+    shop.call("resource.claim", name="db")  # This check holds up no command, and the earlier failure is over.
+    assert shop.node("n1").health.findings() == []
+
+
+def test_many_successes_between_prompt_samples_cause_no_check(shop, monkeypatch):
+    checks = []
+    monkeypatch.setattr(LedgerCheck, "require", lambda _: checks.append(shop.now_ns))
+    for number in range(600):
+        shop.order(f"new-{number}", lane="")
+    shop.work(4)
+    assert (len(shop.executions()), checks) == (601, [])
 
 
 def test_records_that_an_earlier_incarnation_may_have_pruned_are_not_missed(shop):
