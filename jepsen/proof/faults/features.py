@@ -205,7 +205,8 @@ def different_files(
     for name in world.names:
         after_ns, edited = random.randrange(SECOND), _edited(resource.spec, leader.machine.level, random)
         stage.later(after_ns, world.define, name, resource.name, edited)
-        world.later(SECOND + for_ns, world.define, name, resource.name, resource.spec)
+        # The definition is read only then, because its limits may have been lifted meanwhile.
+        world.later(SECOND + for_ns, lambda node: world.define(node, resource.name, resource.spec), name)
     stage.later(random.randrange(for_ns // 2), stage.operator.transfer, pick)
     operate(stage, for_ns)
     return True
