@@ -1,7 +1,7 @@
 """Health reports the work that has not advanced for ``stall_after``, and reports no other work as stalled.
 
 Both halves are judged by the rules of docs/monitoring.md, from a record of the log that no restart, snapshot or trimmed
-history shortens.
+history shortens. The leader is judged by the part of the log that it has applied, because a follower may be ahead.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ ELECTIONS_EXCUSED = 3
 
 
 class _Ending(NamedTuple):
+    entry_index: int
     time_ns: int
     due_ns: int
     lane: str
@@ -62,6 +63,8 @@ class StallsAreReported(Property):
         super().__init__(ledger)
         self._snapshots_ns: dict[str, int] = {}
         """The time of the snapshot that each node's process has loaded."""
+        self._judged_index = 0
+        """The last entry that the leader has applied."""
         self._forget()
         ledger.world.later(LOOK_NS, self._look)
 
@@ -70,8 +73,8 @@ class StallsAreReported(Property):
         self._rows: defaultdict[int, dict[int, HistoryRow]] = defaultdict(dict)
         """The history of each command, by its index and the row's."""
         self._endings: defaultdict[str, list[_Ending]] = defaultdict(list)
-        self._resumed: dict[str, tuple[int, int]] = {}
-        """The time and the feature level at which each resource's last pause ended."""
+        self._resumed: defaultdict[str, dict[int, tuple[int, int]]] = defaultdict(lambda: {0: (0, 0)})
+        """The time and the feature level at which each pause ended, by resource and log index."""
         self._held: dict[tuple[str, int], int] = {}
         """Since when each due row has been seen in the table, by operation id and the term of an idle leader."""
 
@@ -104,7 +107,8 @@ class StallsAreReported(Property):
                 match decode_change(entry):
                     case SetPause(resource, False):
                         state = node.node.applier.cluster.state
-                        self._resumed[resource] = entry.time_ns, state.level if state.level_index < entry.index else 0
+                        level = state.level if state.level_index < entry.index else 0
+                        self._resumed[resource][entry.index] = entry.time_ns, level
 
     def _changed(self, command: CommandRecord, index: int) -> None:
         history = [row for row in command.history if row.index <= index]
@@ -113,7 +117,7 @@ class StallsAreReported(Property):
         if has_moved and history[-1].state in AT_REST:
             due_ns, by_attempt = _first_due_ns(command), history[-2].state == CommandState.DISPATCHED
             position = command.lane_position if command.lane_position <= index else command.index  # Before a redrive.
-            ending = _Ending(history[-1].time_ns, due_ns, command.lane, position, by_attempt)
+            ending = _Ending(index, history[-1].time_ns, due_ns, command.lane, position, by_attempt)
             self._endings[command.resource].append(ending)
 
     # -- judging ------------------------------------------------------------------------------------
@@ -124,6 +128,7 @@ class StallsAreReported(Property):
         leader = world.leader()
         if leader is None or not leader.running or leader.effects.acting is None or world.wrong_disks:
             return
+        self._judged_index = leader.applier.last_applied
         found = leader.health.findings()
         stalled = {each.name: each for each in found if (each.subject, each.cause) == ("resource", "stalled")}
         for each in stalled.values():
@@ -141,20 +146,27 @@ class StallsAreReported(Property):
 
     def _wait_of(self, command: CommandRecord, now_ns: int) -> _Wait:
         known = self._rows[command.index] | {row.index: row for row in command.history}
-        rows = [known[index] for index in sorted(known)]
+        rows = [known[index] for index in sorted(known) if index <= self._judged_index]
         start = max((at + 1 for at, row in enumerate(rows[:-1]) if row.state in AT_REST), default=0)
         dispatches = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == "dispatched"}
         attempts = sorted(dispatches.values())
-        in_lane = (each for each in self._endings[command.resource] if command.lane and each.lane == command.lane)
+        in_lane = (each for each in self._endings_of(command.resource) if command.lane and each.lane == command.lane)
         ahead = (each.time_ns for each in in_lane if each.position < command.lane_position)
-        due_ns = max(rows[start].time_ns, command.not_before_ns, self._resumed.get(command.resource, (0,))[0], *ahead)
+        due_ns = max(rows[start].time_ns, command.not_before_ns, self._last_resumed(command.resource)[0], *ahead)
         is_its_turn = attempts and (command.state is CommandState.DISPATCHED or command.next_try_ns > now_ns)
         is_in_line = not is_its_turn and len(attempts) < FAILING_FROM
         return _Wait(due_ns, attempts, max(due_ns, command.next_try_ns, *attempts) if is_in_line else 0)
 
+    def _endings_of(self, resource: str) -> Iterator[_Ending]:
+        """The latest comes first."""
+        return (each for each in reversed(self._endings[resource]) if each.entry_index <= self._judged_index)
+
+    def _last_resumed(self, resource: str) -> tuple[int, int]:
+        return next(each for index, each in reversed(self._resumed[resource].items()) if index <= self._judged_index)
+
     def _ended_ns(self, resource: str, due_by_ns: float = math.inf) -> int:
         """When an attempt last ended a command that was due by this time."""
-        endings = reversed(self._endings[resource])
+        endings = self._endings_of(resource)
         return next((each.time_ns for each in endings if each.by_attempt and each.due_ns <= due_by_ns), 0)
 
     def _last_excused_ns(self, leader: SimNode, command: CommandRecord) -> int:
@@ -174,7 +186,7 @@ class StallsAreReported(Property):
             return "it is not due"
         grain_ns, snapshot_ns = stall_after_ns // EARLY_SHARE, self._snapshots_ns[leader.name]
         limit_ns = now_ns - stall_after_ns + grain_ns
-        resumed_ns, level = self._resumed.get(name, (0, 0))
+        resumed_ns, level = self._last_resumed(name)
         if limit_ns < resumed_ns <= snapshot_ns and level < RESUMED_LEVEL:
             return ""  # The snapshots of this level do not say when a pause has ended.
         due_ns, attempts, joined_ns = self._wait_of(command, now_ns)
