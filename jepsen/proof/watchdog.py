@@ -10,7 +10,7 @@ from types import FrameType
 from ..sim.agenda import Endless
 
 STUCK_S = 30.0
-"""After this many CPU seconds without a single event, a run counts as stuck. A whole run takes about one second."""
+"""After this many CPU seconds without a single event, a run counts as stuck."""
 
 
 @contextmanager

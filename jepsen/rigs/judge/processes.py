@@ -64,7 +64,7 @@ class Processes:
         self.clock_offsets_s: dict[str, int] = {}
         """For the next start of a server: how wrong its clock is while the file ``wrong-clock`` exists."""
         self.restarted: set[str] = set()
-        """The servers whose latest start was the supervisor's."""
+        """The servers whose latest start was the supervisor's, during the current event."""
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._started_at: dict[str, float] = {}
 

@@ -85,6 +85,7 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
             site.judge.expect_no_alarm()
             for name in plan.events:
                 site.note(f"event: {name}")
+                site.processes.restarted.clear()
                 EVENTS[name](site)
                 site.note("the cause is repaired")
                 site.recover()

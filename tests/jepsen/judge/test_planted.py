@@ -79,6 +79,13 @@ def test_same_plan_passes_without_the_fault(plan, tmp_path):
     run(plan, Product(sys.executable), tmp_path)
 
 
+def test_crash_in_an_earlier_event_is_not_taken_for_a_refusal_to_start(tmp_path):
+    run(Plan(1, "single", "sqlite", "steady", ("handler_kills", "restore_drill")), Product(sys.executable), tmp_path)
+    crash, drill = (tmp_path / "judge.log").read_text().split("event: restore_drill")
+    assert "and is restarted" in crash
+    assert "cluster accept" in drill
+
+
 def test_shop_uses_every_option_of_this_release():
     """The shop does without an option that it cannot find, so a renamed one would silently go untested."""
     assert Product(sys.executable).lacks == []
