@@ -69,10 +69,18 @@ class HolderCalls:
 
         def ended(body: Any, error: BaseException | None) -> None:
             while grants:
-                self._count(grants.pop().scope, -1)
+                grant = grants.pop()
+                self._count(grant.scope, -1)
+                if keeper.requested.get(grant.key) is request:
+                    del keeper.requested[grant.key]
             reply(body, error)
 
-        self._quorum.commit(tuple(grants), ended, granted)
+        # A client repeats a request that takes long. Appending all of it again could keep a slow log slow for ever.
+        # The last grant is always appended: its commit confirms this leader, and follows that of the earlier request.
+        # So are grants that do not queue, whose clients would not ask again if the log had refused the earlier request.
+        new = [each for each in grants[:-1] if not (each.queue and each.key in keeper.requested)]
+        keeper.requested.update((each.key, request) for each in grants)
+        self._quorum.commit(new + grants[-1:], ended, granted)
 
     def _limit_reached(self, grant: Grant) -> str:
         state, scope = self._machine.state, grant.scope

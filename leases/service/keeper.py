@@ -48,6 +48,11 @@ class LeaseKeeper(LoopObserver):
 
         Clients are notified of these leases only so that they renew at once and learn the new status.
         """
+        self.requested: dict[bytes, object] = {}
+        """For each lease with an unanswered request of this term, the latest such request.
+
+        These leases do not expire, because their clients cannot renew them before they have the answer.
+        """
         self.margins = Seconds(MARGIN_BOUNDS_S)
         self.counts = dict.fromkeys(("requested", "refused", "granted", "woken", "expired"), 0)
         self._deadlines: Timetable[bytes] = Timetable(STEP_NS)
@@ -125,11 +130,12 @@ class LeaseKeeper(LoopObserver):
         if self.loop.raft.transfer is not None:
             return  # The core would refuse to append the expiry entries now.
         leases = self.machine.state.leases
-        data = expiries.unsent or [
-            encode(Expire(self.incarnation, key, leases[key].created, self.term))
-            for key in self._deadlines.take_due(now, EXPIRING_MAX)
-        ]
-        if data:
+        for key in () if expiries.unsent else self._deadlines.take_due(now, EXPIRING_MAX):
+            if key in self.requested and not self.resigning(leases[key]):
+                self._extend(leases[key], now)
+            else:
+                expiries.unsent.append(encode(Expire(self.incarnation, key, leases[key].created, self.term)))
+        if data := expiries.unsent:
             expiries.unsent, expiries.in_flight = [], len(data)
             self.loop.propose_internal(EntryKind.COORDINATION, data, expiries, data)
 
@@ -141,7 +147,7 @@ class LeaseKeeper(LoopObserver):
         self.term = 0
         self._deadlines = Timetable(STEP_NS)
         self._expiries = _Expiries(self.counts)
-        self.news = {}
+        self.news, self.requested = {}, {}
         for polls in (self.sessions, self.watchers):
             polls.fail(NotLeader("this node is no longer the leader"))
 

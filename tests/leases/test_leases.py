@@ -187,6 +187,41 @@ def test_retried_request_gets_the_same_grant_with_a_full_ttl(world):
     assert scope["expires_in_s"] > worker.leader.expires_in_s > 9
 
 
+@pytest.fixture
+def slow_log():
+    """A cluster that commits about ten entries a second."""
+    options = Options(heartbeat_interval=300 * MILLISECOND, append_bytes_max=1, in_flight_max=1)
+    with World(1, options=options, network=NetworkSettings(tail=0), disk=DiskSettings(tail=0)) as world:
+        world.start_all()
+        world.elect()
+        for host in world.hosts.values():
+            host.sync_extra_ns = MOMENT
+        world.run_for(SECOND)
+        yield world
+
+
+def request_scopes(world, count):
+    rows = [(number, f"s{number}", 1000, "h", True) for number in range(count)]
+    return call(world, "lease.grant", session=bytes(16), leases=rows)
+
+
+def test_leases_expire_only_after_their_request_is_answered(slow_log):
+    began_ns = slow_log.now_ns
+    reply = result(slow_log, request_scopes(slow_log, 30))
+    assert slow_log.now_ns - began_ns > 2 * SECOND
+    assert [status for _, status, *_ in reply["leases"]] == ["held"] * 30
+    slow_log.run_for(6 * SECOND)
+    assert slow_log.leader().leases.counts["expired"] == 30
+
+
+def test_repeat_of_a_request_that_is_being_committed_appends_one_entry(slow_log):
+    log, first = slow_log.leader().raft.log, request_scopes(slow_log, 30)
+    slow_log.run_for(SECOND // 2)
+    last = log.last_index
+    assert result(slow_log, request_scopes(slow_log, 30)) == first.result()
+    assert log.last_index == last + 1
+
+
 def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_than_a_first_attempt(world):
     process = HolderProcess(world, "h")
     process.reply_delay_ns = 4 * SECOND
