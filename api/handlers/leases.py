@@ -44,7 +44,7 @@ class HolderCalls:
         if self._in_flight >= GRANTS_IN_FLIGHT_MAX:
             raise Busy(f"{self._in_flight} requests for leases are in progress", next_step="retry")
         session = self._session(request)
-        keeper, term = self._keeper, self._keeper.term
+        keeper, term, requested = self._keeper, self._keeper.term, self._keeper.requested
         for name in dict.fromkeys([row[1] for row in request.leases] + [row[3] for row in request.leases]):
             checked_name("scope or holder", name)
         grants: list[Grant] = []
@@ -71,15 +71,15 @@ class HolderCalls:
             while grants:
                 grant = grants.pop()
                 self._count(grant.scope, -1)
-                if keeper.requested.get(grant.key) is request:
-                    del keeper.requested[grant.key]
+                _add(requested, grant.key, -1)
             reply(body, error)
 
         # A client repeats a request that takes long. Appending all of it again could keep a slow log slow for ever.
         # The last grant is always appended: its commit confirms this leader, and follows that of the earlier request.
         # So are grants that do not queue, whose clients would not ask again if the log had refused the earlier request.
-        new = [each for each in grants[:-1] if not (each.queue and each.key in keeper.requested)]
-        keeper.requested.update((each.key, request) for each in grants)
+        new = [each for each in grants[:-1] if not (each.queue and each.key in requested)]
+        for each in grants:
+            _add(requested, each.key, 1)
         self._quorum.commit(new + grants[-1:], ended, granted)
 
     def _limit_reached(self, grant: Grant) -> str:
@@ -93,8 +93,7 @@ class HolderCalls:
 
     def _count(self, scope: str, step: int) -> None:
         self._in_flight += step
-        if count := self._in_flight_by_scope.pop(scope, 0) + step:
-            self._in_flight_by_scope[scope] = count
+        _add(self._in_flight_by_scope, scope, step)
 
     def _report(self, key: bytes, status: LeaseStatus, token: str) -> Report:
         state = self._machine.state
@@ -160,3 +159,9 @@ class HolderCalls:
             reply(news(), None)
         else:
             keeper.sessions.add(session, reply, news, WAIT_S)
+
+
+def _add(counts: dict[Any, int], key: str | bytes, step: int) -> None:
+    """Change a count, and forget its key at zero."""
+    if count := counts.pop(key, 0) + step:
+        counts[key] = count

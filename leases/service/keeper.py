@@ -48,8 +48,8 @@ class LeaseKeeper(LoopObserver):
 
         Clients are notified of these leases only so that they renew at once and learn the new status.
         """
-        self.requested: dict[bytes, object] = {}
-        """For each lease with an unanswered request of this term, the latest such request.
+        self.requested: dict[bytes, int] = {}
+        """For each lease with unanswered requests of this term, the number of those requests.
 
         These leases do not expire, because their clients cannot renew them before they have the answer.
         """

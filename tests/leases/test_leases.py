@@ -189,8 +189,10 @@ def test_retried_request_gets_the_same_grant_with_a_full_ttl(world):
 
 @pytest.fixture
 def slow_log():
-    """A cluster that commits about ten entries a second."""
-    options = Options(heartbeat_interval=300 * MILLISECOND, append_bytes_max=1, in_flight_max=1)
+    """A cluster that commits about ten entries a second, and refuses proposals while about 50 are uncommitted."""
+    options = Options(
+        heartbeat_interval=300 * MILLISECOND, append_bytes_max=1, in_flight_max=1, uncommitted_bytes_max=2000
+    )
     with World(1, options=options, network=NetworkSettings(tail=0), disk=DiskSettings(tail=0)) as world:
         world.start_all()
         world.elect()
@@ -220,6 +222,14 @@ def test_repeat_of_a_request_that_is_being_committed_appends_one_entry(slow_log)
     last = log.last_index
     assert result(slow_log, request_scopes(slow_log, 30)) == first.result()
     assert log.last_index == last + 1
+
+
+def test_refused_repeat_does_not_let_the_leases_of_the_first_request_expire(slow_log):
+    first = request_scopes(slow_log, 80)
+    slow_log.run_for(SECOND // 2)
+    with pytest.raises(Busy):
+        result(slow_log, request_scopes(slow_log, 80))
+    assert [status for _, status, *_ in result(slow_log, first)["leases"]] == ["held"] * 80
 
 
 def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_than_a_first_attempt(world):
