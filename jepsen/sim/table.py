@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 import weakref
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import NamedTuple, TypeVar
@@ -94,10 +95,16 @@ class Database:
     def backup(self) -> Backup:
         return Backup(self.connection.serialize(), len(self._insertions))
 
+    def load(self, backup: Backup) -> None:
+        """Replace the contents. SQLite 3.40 can crash after ``deserialize`` on a connection that has been in use."""
+        with closing(sqlite3.connect(":memory:")) as copy:
+            copy.deserialize(backup.contents)
+            copy.backup(self.connection)
+
     def restore(self, backup: Backup) -> None:
         """Go back to a backup. That undoes the application's later requests, unless the cluster has taken them."""
         rows, cancellations = self.commands(), self.cancellations()
-        self.connection.deserialize(backup.contents)
+        self.load(backup)
         for row in self._insertions[backup.insertions :]:
             (self.lost_cancellations if row[1:3] == CANCELLATION else self.lost_rows).add(row.operation_id)
         if not self.serial():
@@ -109,7 +116,7 @@ class Database:
         self.cancelled |= dict.fromkeys(cancellations - self.cancellations(), False)
 
     def copy_from(self, other: Database) -> None:
-        self.connection.deserialize(other.connection.serialize())
+        self.load(other.backup())
         self.keep_ns, self.waited_for = other.keep_ns, other.waited_for
         self.inserted, self.cancelled = set(other.inserted), dict(other.cancelled)
 

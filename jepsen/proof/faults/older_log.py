@@ -62,7 +62,7 @@ def _wrong_disks(stage: Stage, database: Database, older: bool, due_s: int) -> N
         own.unknowable, own.failed_before, own.redriven = lacking.unknowable, lacking.failed_before, lacking.redriven
         _require_report(wrong, second.database, must_halt)
         if must_halt:  # Otherwise the other log was free to take rows, and the right disks would lack those.
-            database.connection.deserialize(second.database.connection.serialize())
+            database.load(second.database.backup())
         absent_ns = second.now_ns - world.now_ns
         _work_on(_follow_remedy(wrong, older))
     world.run_for(absent_ns)
