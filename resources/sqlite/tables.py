@@ -98,16 +98,18 @@ READ_OPERATION = "SELECT operation_id, digest, result FROM fencepost_operations 
 READ_OPERATIONS = """SELECT operation_id, digest, result FROM fencepost_operations
     WHERE operation_id IN (SELECT value FROM json_each(?)) AND resource = ?"""
 HAS_TABLES = "SELECT 1 FROM sqlite_master WHERE name = 'fencepost_operations_by_id'"
-FIND_MISSING = """SELECT cluster, incarnation, term, number, unfinished, 0 AS lane_incarnation, 0 AS lane_index
+_WANTED_RECORD = """FROM fencepost_operations INDEXED BY fencepost_operations_by_id
+    WHERE operation_id = wanted.value AND resource = asked.name"""
+FIND_MISSING = f"""SELECT cluster, incarnation, term, number, unfinished, 0 AS lane_incarnation, 0 AS lane_index
     FROM (SELECT 1) LEFT JOIN fencepost_fence ON resource = ? LEFT JOIN (
-        SELECT wanted.key AS number, length(digest) > 0 AS unfinished FROM json_each(?) AS wanted
-            LEFT JOIN fencepost_operations INDEXED BY fencepost_operations_by_id
-                ON operation_id = wanted.value AND resource = ?
-        WHERE ifnull(length(result), 0) = 0
+        SELECT wanted.key AS number, (SELECT length(digest) > 0 {_WANTED_RECORD}) AS unfinished
+        FROM json_each(?) AS wanted, (SELECT ? AS name) AS asked
+        WHERE NOT EXISTS (SELECT 1 {_WANTED_RECORD} AND length(result) > 0)
     ) ON 1"""
 """See ``common/sql/successes.py``. A record without a digest only rules attempts out.
 
 The index is named, because statistics from a time when the ledger was small would cause one scan for each success.
+With those statistics and a join instead of the subqueries, SQLite 3.40 would scan the ledger to build a Bloom filter.
 """
 INSERT_OPERATIONS = """INSERT INTO fencepost_operations (
         resource, incarnation, term, holder, applied_ns, operation_id, digest, effect, lane, log_index, attempt, result

@@ -72,7 +72,7 @@ async def test_sqlite_uses_the_index_even_with_the_statistics_of_a_small_ledger(
     await apply(await in_node(bank), "a")
     bank.query("ANALYZE")
     plan = bank.query("EXPLAIN QUERY PLAN " + FIND_MISSING.replace("?", "'[]'"))
-    assert [step.split()[0] for *_, step in plan if "fencepost_operations" in step] == ["SEARCH"]
+    assert [step.split()[0] for *_, step in plan if "fencepost_operations" in step] == ["SEARCH", "SEARCH"]
 
 
 @both
