@@ -2,6 +2,8 @@
 
 import ast
 
+import pytest
+
 from .tree import module_files
 
 
@@ -14,6 +16,7 @@ def bare_comparisons(source):
                 yield ast.unparse(node)
 
 
+@pytest.mark.slow
 def test_no_feature_level_is_compared_with_a_number():
     assert list(bare_comparisons("old = state.level < 3 <= new")) == ["state.level < 3 <= new"]
     assert [(str(path), each) for path in module_files() for each in bare_comparisons(path.read_text())] == []

@@ -133,6 +133,7 @@ async def test_a_node_runs_with_the_extreme_value_of_every_setting(end, monkeypa
         assert (await client.submit(Command("two", "db", "one", "", b"{}"))).state == "succeeded"
 
 
+@pytest.mark.slow
 async def test_node_without_bootstrap_needs_its_data(tmp_path):
     peer, client = (f"127.0.0.1:{free_port()}" for _ in range(2))
     first = dataclasses.replace(SETTINGS, data_dir=tmp_path / "n1", peer=peer, client=client)
