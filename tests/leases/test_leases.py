@@ -202,8 +202,8 @@ def slow_log():
         yield world
 
 
-def request_scopes(world, count):
-    rows = [(number, f"s{number}", 1000, "h", True) for number in range(count)]
+def request_scopes(world, count, queue=True):
+    rows = [(number, f"s{number}", 1000, "h", queue) for number in range(count)]
     return call(world, "lease.grant", session=bytes(16), leases=rows)
 
 
@@ -230,6 +230,31 @@ def test_refused_repeat_does_not_let_the_leases_of_the_first_request_expire(slow
     with pytest.raises(Busy):
         result(slow_log, request_scopes(slow_log, 80))
     assert [status for _, status, *_ in result(slow_log, first)["leases"]] == ["held"] * 80
+
+
+def test_repeat_of_a_request_that_does_not_queue_is_appended_whole(slow_log):
+    log = slow_log.leader().raft.log
+    last = log.last_index
+    for _ in range(2):
+        request_scopes(slow_log, 20, queue=False)
+        slow_log.run_for(SECOND // 2)
+    assert log.last_index == last + 40
+
+
+def test_unanswered_request_does_not_extend_a_resigned_lease(slow_log):
+    result(slow_log, request_scopes(slow_log, 1))
+    ask(slow_log, "scope.resign", scope="s0")
+    repeat, node = request_scopes(slow_log, 40), slow_log.leader()
+    slow_log.run_for(2 * SECOND)
+    assert (repeat.done(), node.leases.expires_in_s(node.lease_machine.state.holders["s0"])) == (False, 0)
+
+
+def test_leader_that_steps_down_forgets_its_unanswered_requests(slow_log):
+    request, node = request_scopes(slow_log, 30), slow_log.leader()
+    slow_log.run_for(SECOND // 2)
+    node.process.loop.call_soon(node.loop.step_down, "a test")
+    slow_log.run_for(MOMENT)
+    assert (request.done(), node.leases.requested) == (False, {})
 
 
 def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_than_a_first_attempt(world):
