@@ -246,11 +246,6 @@ class OutsideResource:
         slow = self.settings._replace(tail_max_ns=0) != self.spec.settings._replace(tail_max_ns=0)
         return not (self.store.down or self.hanging or self.lost_answers or slow or node in self.unreached)
 
-    def delayed_effects(self, node: str, sent_before_ns: int) -> set[str]:
-        """The effects of this node's older calls that are still on their way, which may outlast the fault."""
-        calls = (each for each in self._expected if each.node == node and each.sent_ns < sent_before_ns)
-        return {attempt.effect for each in calls if each.kind == "execute" for attempt in each.attempts}
-
     def holds(self, operation_id: str) -> bool:
         """Whether the ledger has this command's effect."""
         return (self.name, operation_id) in self.store.first

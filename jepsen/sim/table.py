@@ -107,9 +107,6 @@ class Database:
         self.load(backup)
         for row in self._insertions[backup.insertions :]:
             (self.lost_cancellations if row[1:3] == CANCELLATION else self.lost_rows).add(row.operation_id)
-        if not self.serial():
-            # Without a stamp, a cancellation that was delivered and deleted looks the same as one that is lost.
-            self.lost_cancellations |= self.cancelled.keys() - self.cancellations()
         self.restored = True
         self.lost_serials |= {each for each in self.serials if each > self.serial()}
         self.withdrawn |= rows - self.commands()

@@ -80,11 +80,7 @@ class BoundedWait(Property):
             if spec is None or not leader.machine.pending.get(name) or not resource.serves(leader.name):
                 waits.clear()
             elif (commands := list(_startable(leader, spec))) and _could_call(leader, spec):
-                failing = {each.effect for each in leader.machine.pending[name].values() if each.error}
-                probed = failing & resource.delayed_effects(leader.name, world.now_ns - PROBE_NS)
                 for command in commands:
-                    if command.effect in probed:
-                        continue  # A failing effect may not use all calls, and a fault has delayed its probe.
                     if command.not_before_ns and world.database and world.database.failing:
                         continue  # A scheduled command waits until the table has been read for cancellations.
                     if _waits_to_run_apart(leader, command) or _has_lost_its_row(leader, command):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -56,12 +56,6 @@ class PipeliningClient(SimLoop):
         wait = Wait.DONE if lane and self.between(0, 1) else Wait.COMMITTED
         answer = engine.start(wait, encode(command), command.operation_id, math.inf, lane)
         answer.add_done_callback(asyncio.Future.exception)  # The log shows what became of the command.
-
-    def replace_removed_endpoints(self, members: Collection[str]) -> None:
-        """Give the client the members' addresses if it knows none of them, as its operator has to."""
-        if self._engine and not any(node_at(each.address) in members for each in self._engine.endpoints):
-            for name in members:
-                self._engine.endpoints.at(client_address(name))
 
     def hang_up(self) -> bool:
         """Stop waiting for outcomes, which a blocked lane never gives. Returns whether the client was connected."""
