@@ -24,3 +24,12 @@ def test_the_summary_names_what_failed_or_was_left_out(tmp_path, steps, code, li
     assert ran.returncode == code
     assert re.fullmatch(f"ci: {line}", named)
     assert last.endswith("passed: {}, left out: {}, failed: {}".format(*counts))
+
+
+def test_the_summary_repeats_the_last_lines_of_failed_steps(tmp_path):
+    steps = "step a 9 sh -c 'seq 100; echo cause >&2; exit 3'; step b 9 echo fine"
+    script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; {steps}; summary"
+    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    printed, repeated = (set(part.splitlines()) for part in ran.stdout.split("ci: a ended with:\n"))
+    assert {"1", "100", "cause", "fine"} <= printed
+    assert {"1", "100", "cause", "fine"} & repeated == {"100", "cause"}
