@@ -117,7 +117,10 @@ class HolderCalls:
     @serves(api.RevokeLeases)
     def _revoke(self, request: api.RevokeLeases, reply: Reply[Empty]) -> None:
         session = self._session(request)
-        changes = [Revoke(self._keeper.incarnation, lease_key(session, number)) for number in request.leases]
+        keys = [lease_key(session, number) for number in request.leases]
+        # A repeat leaves out the leases that are gone. As with grants, the commit of the last one confirms this leader.
+        left = [key for key in keys[:-1] if key in self._machine.state.leases or key in self._keeper.requested]
+        changes = [Revoke(self._keeper.incarnation, key) for key in left + keys[-1:]]
         self._quorum.commit(changes, reply, lambda _: Empty())
 
     @serves(api.SaveCheckpoint)

@@ -257,6 +257,28 @@ def test_leader_that_steps_down_forgets_its_unanswered_requests(slow_log):
     assert (request.done(), node.leases.requested) == (False, {})
 
 
+def release_scopes(world, count):
+    return call(world, "lease.revoke", session=bytes(16), leases=list(range(count)))
+
+
+def test_release_removes_leases_whose_request_is_being_committed_and_its_repeat_appends_one_entry(slow_log):
+    node = slow_log.leader()
+    request_scopes(slow_log, 20)
+    slow_log.run_for(SECOND // 2)
+    result(slow_log, release_scopes(slow_log, 20))
+    assert (node.lease_machine.state.leases, node.leases.counts["expired"]) == ({}, 0)
+    slow_log.run_for(3 * SECOND)
+    last = node.raft.log.last_index
+    result(slow_log, release_scopes(slow_log, 20))
+    assert node.raft.log.last_index == last + 1
+
+
+def test_release_of_several_leases_removes_them_all(world):
+    result(world, request_scopes(world, 3))
+    result(world, release_scopes(world, 3))
+    assert world.leader().lease_machine.state.leases == {}
+
+
 def test_holder_acquires_saves_and_releases_although_each_answer_takes_longer_than_a_first_attempt(world):
     process = HolderProcess(world, "h")
     process.reply_delay_ns = 4 * SECOND
