@@ -41,6 +41,8 @@ class Pause(NamedTuple):
     reason: str
     full: str
     """The resource that lacks room."""
+    own_load: int = 0
+    """The load of the rows' own resource at that time. It matters if ``full`` is the resource of their follow-ups."""
 
 
 class _Wait(NamedTuple):
@@ -176,7 +178,7 @@ class Window:
             self._wait(command)
         elif resource not in self.paused:
             full = self._admission.full_target((resource, command.effect)) or resource
-            self.paused[resource] = Pause(self._load(full), reason, full)
+            self.paused[resource] = Pause(self._load(full), reason, full, self._load(resource))
 
     def resume(self, now_ns: int, *, anyway: bool) -> bool:
         """End the pauses whose load has halved. Returns whether reading must start again at the first row."""
@@ -185,10 +187,13 @@ class Window:
             self._refill_at_ns = now_ns + _REFILL_NS
         if len(self._grown) > RESOURCE_COMMANDS_MAX:
             self._grown.clear()
-        for key, (before, _, full) in list(self.paused.items()):
+        for key, (before, _, full, own_before) in list(self.paused.items()):
             is_lane = "\n" in key
-            has_halved = self._load(key if is_lane else full) <= before // 2
-            if has_halved or (refill and not is_lane and self._load(key) < RESOURCE_COMMANDS_MAX):
+            own = self._load(key)
+            load = own if is_lane else self._load(full)
+            # The resource of the follow-ups may have room although most of its load is stuck.
+            has_halved = load <= before // 2 or (load < before and own <= own_before // 2)
+            if has_halved or (refill and not is_lane and own < RESOURCE_COMMANDS_MAX):
                 self._grown[key], anyway = min(before * _GROWTH, LANE_COMMANDS_MAX), True
                 del self.paused[key]
         if refill or len(self.waiting) <= FEW_LANES:

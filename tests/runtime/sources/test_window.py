@@ -79,7 +79,12 @@ def test_new_leader_relays_nothing_while_unfinished_commands_are_at_the_limit(cl
     assert cluster.relay(rows[-100:], **times) == 0
 
 
-def test_pause_for_the_room_of_follow_ups_ends_when_their_resource_has_room(cluster):
+@pytest.mark.parametrize(
+    ("cards_ended", "mails_ended", "ends"), [(0, 2, True), (2, 1, True), (1, 1, False), (3, 0, False)]
+)
+def test_pause_for_the_room_of_follow_ups_ends_when_there_is_room_and_either_load_has_halved(
+    cluster, cards_ended, mails_ended, ends
+):
     cluster.limits = Limits(commands=4)
     cluster.state.on_end["cards", "charge"] = OnEnd("mail", "send")
     assert not cluster.resume()
@@ -89,8 +94,9 @@ def test_pause_for_the_room_of_follow_ups_ends_when_their_resource_has_room(clus
         cluster.state.place_record(each)
     cluster.window.hold(Command("", "cards", "charge", "", b"{}"), NOW, "its follow-up has no room")
     assert not cluster.resume()
-    cluster.state.backlogs["mail"].count_unscheduled(mails[:2], -1)
-    assert (cluster.resume(), cluster.window.paused) == (True, {})
+    cluster.state.backlogs["mail"].count_unscheduled(mails[:mails_ended], -1)
+    cluster.state.backlogs["cards"].count_unscheduled([*cluster.state.pending["cards"].values()][:cards_ended], -1)
+    assert (cluster.resume(), not cluster.window.paused) == (ends, ends)
 
 
 def test_counting_the_rows_that_do_not_fit_pauses_nothing(cluster):
