@@ -72,10 +72,11 @@ def _stalls(facts: Facts) -> Iterator[Finding]:
             operation_id = wait.command.operation_id
             remedy = suggested("command show", operation_id, "--history")
             yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy, operation_id)
+    has_halted = any(halts for *_, halts in facts.disagreements)
     for name, source in facts.sources.items():
         if source.waiting_since_ns is not None and source.waiting_since_ns <= limit_ns:
             message = f"the rows of its table have not advanced for over {span}"
-            remedy = "look for a transaction that locks fencepost_outbox or its oldest row"
+            remedy = "" if has_halted else "look for a transaction that locks fencepost_outbox or its oldest row"
             yield Finding("source", name, Severity.DEGRADED, "stalled", message, remedy)
 
 

@@ -10,6 +10,7 @@ from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.dispatch.sources import SourceGate
 from fencepost.outbox.handlers import Permanent, Retryable
 from fencepost.outbox.health import findings
+from fencepost.outbox.health.facts import Facts, SourceFacts
 from fencepost.outbox.health.progress import CRASH_LOOP_TERMS, RATE_RESTARTS
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
@@ -339,6 +340,15 @@ def test_note_on_a_dead_letter_does_not_end_the_stall_behind_it():
         propose(leader.loop, Uncertain("ledger", leader.effects.acting.token, [dead.index], False))
         shop.advance(0.5)
         assert (dead.maybe_applied, shop.stalled()) == (True, ["next"])
+
+
+@pytest.mark.parametrize("halts", [False, True])
+def test_stall_of_a_source_is_not_blamed_on_a_lock_during_a_halt(halts):
+    disagreement = ("source", "shop", "an older copy", "put it back", halts)
+    sources = {"shop": SourceFacts(waiting_since_ns=0)}
+    facts = Facts(now_ns=2 * S, stall_after_ns=S, sources=sources, disagreements=[disagreement])
+    remedies = {each.cause: each.remedy for each in findings.assess(facts)}
+    assert ("locks" in remedies["stalled"]) is not halts
 
 
 def test_retry_that_waits_for_its_turn_behind_a_backlog_raises_no_alarm():
