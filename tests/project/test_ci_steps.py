@@ -1,6 +1,8 @@
 """The last lines of .ci/run tell the truth."""
 
+import os
 import re
+import signal
 import subprocess
 
 import pytest
@@ -33,3 +35,15 @@ def test_the_summary_repeats_the_last_lines_of_failed_steps(tmp_path):
     printed, repeated = (set(part.splitlines()) for part in ran.stdout.split("ci: a ended with:\n"))
     assert {"1", "100", "cause", "fine"} <= printed
     assert {"1", "100", "cause", "fine"} & repeated == {"100", "cause"}
+
+
+def test_ctrl_c_ends_the_running_step(tmp_path):
+    script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; step a 30 sh -c 'echo $$; exec tail -f /dev/null'"
+    words = ["env", "--default-signal=INT", "bash", "-c", script]
+    with subprocess.Popen(words, cwd=tmp_path, stdout=subprocess.PIPE, start_new_session=True) as running:
+        running.stdout.readline()
+        step = int(running.stdout.readline())
+        os.killpg(running.pid, signal.SIGINT)
+        assert running.wait(20) == 130
+    with pytest.raises(ProcessLookupError):
+        os.kill(step, 0)
