@@ -66,6 +66,7 @@ class Liveness:
         world = self._world
         began_ns = world.now_ns
         world.later(LIMITS_FOR_NS, lift_limits, world)
+        world.later(LEADER_WITHIN_NS // 2, self._stage.operator.put_back_directories)
         self._until(self._no_leader, LEADER_WITHIN_NS)
         self._load.stop()
         self._until(self._why_not_recovered)

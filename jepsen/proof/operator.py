@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.configuration import Change, ChangeKind, Configuration
 from ...raft.core.events import Transition
+from ...raft.core.quorum import VoteResult, vote_result
 from ..sim.node import peer_address
 
 if TYPE_CHECKING:
@@ -131,6 +132,18 @@ class Operator:
                 if not self._replace([name], within_ns=REPAIR_PATIENCE_NS):
                     self._begin([_removal([name])], within_ns=REPAIR_PATIENCE_NS)
                 return
+
+    def put_back_directories(self) -> None:
+        """Follow the remedy of ``DIRECTORY_COPIED`` if the intact voters are too few to replace a rolled-back node."""
+        stage, world = self._stage, self._stage.world
+        intact = {name: not stage.is_lost(name) for name in world.names}
+        configurations = [node.raft.configuration for node in world.up() if intact[node.name]]
+        if world.leader() or any(vote_result(each, intact) is VoteResult.WON for each in configurations if each.voters):
+            return
+        for name in sorted(world.reported_copies & stage.rolled_back.keys()):
+            stage.end(name, None, world.kill)
+            stage.swap_disk(name, stage.rolled_back[name])
+            stage.start(name)
 
     def reduce_to(self, count: int) -> None:
         """Shrink to ``count`` voters, keeping the leader and removing all learners."""

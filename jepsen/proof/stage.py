@@ -82,9 +82,9 @@ class Stage:
         self.pipelining: list[PipeliningClient] = []
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
-        self.rolled_back: dict[str, None] = {}
-        """Nodes whose data directory was replaced by an old copy. Each time such a node starts, the leader detects its
-        lost entries and stops it. The operator must therefore replace the node.
+        self.rolled_back: dict[str, SimDisk] = {}
+        """Nodes whose data directory was replaced by an old copy, with the disk that they had before. Each time such
+        a node starts, the leader detects its lost entries and stops it. The operator must therefore replace the node.
         """
         self.wiped: dict[str, tuple[str, ...]] = {}
         """For each node whose directory was wiped, the peers that knew its previous identity."""
@@ -392,12 +392,15 @@ class Stage:
             return
         self.happened["disk.old-copy"] += 1
         self.end(name, None, self.world.kill)
+        self.rolled_back.setdefault(name, self.world.hosts[name].disk.copy())
+        self.swap_disk(name, copy)
+        self.wiped.pop(name, None)  # If the disk had been wiped, the copy brings back the identity that its peers know.
+        self.later(down_ns, self.start, name)
+
+    def swap_disk(self, name: str, copy: SimDisk) -> None:
         self.world.hosts[name].disk.restore(copy)
         self.fault_checks.replaced(name)
         self.properties.disk_changed(name, DiskFate.RESTORED)
-        self.rolled_back[name] = None
-        self.wiped.pop(name, None)  # If the disk had been wiped, the copy brings back the identity that its peers know.
-        self.later(down_ns, self.start, name)
 
     def is_redundant(self, name: str) -> bool:
         """Whether this node's disk is redundant: all other nodes follow one leader and hold every entry durably."""
