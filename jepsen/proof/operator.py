@@ -140,7 +140,9 @@ class Operator:
         configurations = [node.raft.configuration for node in world.up() if intact[node.name]]
         if world.leader() or any(vote_result(each, intact) is VoteResult.WON for each in configurations if each.voters):
             return
-        for name in sorted(world.reported_copies & stage.rolled_back.keys()):
+        refused = {copy.name for copy, peer in world.refused_copies if copy.up and peer.up}
+        for name in sorted(refused & stage.rolled_back.keys()):
+            world.note(f"the operator puts back the directory of {name}")
             stage.end(name, None, world.kill)
             stage.swap_disk(name, stage.rolled_back[name])
             stage.start(name)

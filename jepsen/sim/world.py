@@ -129,8 +129,8 @@ class World:
         self.submitted: dict[str, Command] = {}
         """The commands of rows and of pipelining clients, by operation id and in the order of submission."""
         self.hosts: dict[str, Host] = {}
-        self.reported_copies: set[str] = set()
-        """The nodes that a peer has refused with ``DIRECTORY_COPIED``."""
+        self.refused_copies: list[tuple[SimNode, SimNode]] = []
+        """Each process that was refused with ``DIRECTORY_COPIED``, and the one that refused it."""
         self.clients_cut: dict[str, None] = {}
         """Nodes that are partitioned from all clients."""
         self._failure: BaseException | None = None
@@ -235,8 +235,8 @@ class World:
     def _logged(self, level: str, event: MutableMapping[str, Any]) -> None:
         running = next((node.name for node in self.up() if node.process.loop is asyncio._get_running_loop()), "--")
         error = event.pop("exc_info", None)
-        if event.get("event") == "directory_copied":
-            self.reported_copies.add(event["peer"])
+        if event.get("event") == "directory_copied" and (copy := self.hosts[event["peer"]].node):
+            self.refused_copies += [(copy, node) for node in self.up() if node.name == running]
         self.trace.tell(self.now_ns, running, f"logs {level}:", *(f"{key}={value}" for key, value in event.items()))
         if isinstance(error, BaseException):
             self.trace.tell(self.now_ns, running, f"{error!r}")
