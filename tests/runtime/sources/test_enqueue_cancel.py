@@ -156,6 +156,7 @@ async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop
 
         why = "scheduled commands wait until source 'other' is read for cancellations"
         assert (await eventually_async(degraded))["last_error"] == why
+        await eventually_async(lambda: shop.charged, what="the unscheduled command")
         assert ((await shop.client.ask(GetCommand("kept"))).explanation, shop.charged) == (why, [3])
         create("cancelled")
         await eventually_async(lambda: shop.charged == [3, 2])
