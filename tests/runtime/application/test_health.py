@@ -58,6 +58,11 @@ def shop(tmp_path):
         yield Shop(tmp_path, free_peer_addresses(["a"], reserved=stack)["a"])
 
 
+def wait_for_source(single):
+    """A claim that meets the application's write lock makes the source unavailable until its next batch has ended."""
+    eventually(lambda: single.node._started.server.sources.status()["app"].state == "active", what="an active source")
+
+
 def test_hung_handlers_with_a_long_timeout_fail_the_plain_check(shop):
     answer = threading.Event()
 
@@ -101,8 +106,7 @@ def test_rows_that_a_fast_resource_takes_one_by_one_raise_no_alarm(shop):
         pass
 
     with shop.single() as single:
-        # A claim that meets the application's write lock makes the source unavailable for a moment.
-        eventually(lambda: single.node._started.server.sources.status()["app"].state == "active")
+        wait_for_source(single)
         for number in range(200):
             shop.order(send, number)
         until = time.monotonic() + findings.REFILL_NS / SECOND + 2
@@ -216,11 +220,12 @@ def test_health_includes_a_source_and_an_undefined_resource_that_are_not_ok(shop
     def pay(context: EffectContext, order: int) -> None:
         pass
 
-    with shop.single():
+    with shop.single() as single:
         with closing(shop.connect()) as database, database:
             database.execute("INSERT INTO fencepost_outbox (resource, effect) VALUES ('bank', 'typo')")
         shop.cli("submit", "gone", "pay", "1", "--wait", "committed")
         eventually(lambda: "refused-rows" in shop.causes())
+        wait_for_source(single)
         unwell = {name for name, each in asyncio.run(shop.outbox.health()).items() if each.state != "ok"}
         assert unwell == {"gone", "source app"}
         check = ("check", "health", "--allow", "degraded")
@@ -274,10 +279,11 @@ def test_a_failed_follow_up_fails_the_strict_check_until_its_remedy_is_followed(
     with shop.single():
         shop.order(pay, 1)
         eventually(lambda: shop.causes() == ["failed-follow-up"])
-    with shop.single():
+    with shop.single() as single:
         is_repaired.set()
         shop.order(pay, 2)
         eventually(lambda: recorded == [2])
+        wait_for_source(single)
         result = shop.cli("check", "health", "--strict")
         assert (result.exit_code, shop.cli("check", "health").exit_code) == (8, 0)
         assert "the follow-up of 'order-1' has failed: the reference is too long" in result.stdout
@@ -323,6 +329,7 @@ def test_the_last_rows_of_a_backlog_that_just_fill_their_resource_raise_no_alarm
         for number in range(2):
             shop.order(send, number)
         eventually(lambda: single.node._started.server.sources.status()["app"].relayed == 2)
+        wait_for_source(single)
         assert shop.causes() == []
         assert shop.cli("submit", "mail", "send", "3", "--timeout", "300ms").exit_code
         assert shop.causes() == ["full"]

@@ -106,7 +106,7 @@ async def test_commands_survive_the_redeployment_and_the_crash_of_a_worker(tmp_p
             (tmp_path / "node-secret").write_text(f"{SECRET}\nthe-secret-of-release-2\n")
             await worker.start()
             await reached("r", "succeeded")
-            assert "lacks" not in status()
+            await eventually_async(lambda: "lacks" not in status(), within_s=60, what="the next description")
 
             await client.submit(Command("k", "shop", "charge", "", {"cents": 1, "kill": True}), wait=Wait.COMMITTED)
             await reached("k", "in-doubt")
