@@ -27,6 +27,7 @@ from fencepost import (
     OutcomeUnknown,
     Retention,
 )
+from fencepost.raft.core.entry import EntryKind
 from fencepost.runtime.config.settings import OutboxConfiguration
 from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.settings import configuration_of
@@ -58,6 +59,8 @@ async def test_id_is_applied_once_across_failover_restart_and_snapshot(tmp_path:
         missed = await cluster.nodes[follower].propose(Add("a", 7), id="y")
         for _ in range(60):
             await cluster.nodes[follower].propose(Add("b", 1))
+        logs = [each._started.server.raft.log for each in cluster.nodes.values()]
+        await eventually_async(lambda: all(log.first_index > missed.index for log in logs), what="compacted logs")
         await cluster.start(leader)
         node, machine = cluster.nodes[leader], cluster.machines[leader]
         assert await node.read(lambda: machine.values) == {"a": 12, "b": 60}
@@ -359,9 +362,12 @@ async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> No
         log = raft.log
         before = log.last_index
         tasks = [asyncio.create_task(node.propose(Add("a", 1))) for _ in range(5)]
-        await eventually_async(
-            lambda: log.last_index == before + 5, within_s=20, what="five entries that nobody can commit"
-        )
+
+        def appended() -> int:
+            """The leader may also append an entry of its own, such as the record of the members' instances."""
+            return sum(entry.kind == EntryKind.EMBEDDED for entry in log.slice(before + 1, log.last_index + 1))
+
+        await eventually_async(lambda: appended() == 5, within_s=20, what="five entries that nobody can commit")
         await cluster.stop(leader, hand_over=False)
         answers = await asyncio.gather(*tasks, return_exceptions=True)
         assert [type(answer) for answer in answers] == [OutcomeUnknown] * 5

@@ -45,6 +45,11 @@ async def test_a_rolling_upgrade_under_writes_migrates_every_node_at_one_index()
         await fleet.deploy(SECOND, "n1", "n2")
         node = fleet.nodes["n1"]
         written = [("first", (await node.propose("first", id="first")).result)]
+        # A commit needs only two nodes, and a member that has yet to reconnect also holds the version back.
+        transports = [each._started.server.transport for each in fleet.nodes.values()]
+        await eventually_async(
+            lambda: all(link.connected for each in transports for link in each.links().values()), what="all links"
+        )
         assert "machine version 1; version 2 is held back: n3 has version 1" in await cli(fleet, "status")
         shown = json.loads(await cli(fleet, "status", "-o", "json"))
         assert shown["machine"]["held_back_by"] == {"n3": "has version 1"}

@@ -11,6 +11,7 @@ from fencepost.storage.log import sync_times
 from fencepost.storage.log.sync_times import SyncTimes
 
 from ...transport.world import command
+from ...waiting import eventually_async
 from .world import single_node, submit
 
 
@@ -45,4 +46,5 @@ async def test_a_node_whose_directory_was_deleted_acknowledges_nothing(tmp_path,
         shutil.rmtree(http.node.configuration.node.data_dir)
         with pytest.raises(OutcomeUnknown):
             await client.submit(command("b"), wait=Wait.COMMITTED, timeout_s=0.3)
-        assert "the file has been deleted" in http.node.log_store.status().failure.message
+        failure = await eventually_async(lambda: http.node.log_store.status().failure, what="the failure of the log")
+        assert "the file has been deleted" in failure.message
