@@ -365,7 +365,7 @@ async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> No
 
         def appended() -> int:
             """The leader may also append an entry of its own, such as the record of the members' instances."""
-            return sum(entry.kind == EntryKind.EMBEDDED for entry in log.slice(before + 1, log.last_index + 1))
+            return sum(entry.kind == EntryKind.EMBEDDED for entry in log.slice(before + 1, log.last_index))
 
         await eventually_async(lambda: appended() == 5, within_s=20, what="five entries that nobody can commit")
         await cluster.stop(leader, hand_over=False)
