@@ -246,6 +246,7 @@ async def test_older_database_keeps_rows_with_known_ids_also_under_a_running_nod
         await take(shop, "order-1", 1)
         shop.execute("CREATE TABLE monday AS SELECT * FROM fencepost_source")
         await take(shop, "order-2", 2)
+        await reaches(shop, "order-2", "succeeded")  # It would not start once its row is lost.
         put_back(shop, "monday")
         shop.insert(2, operation_id="order-2", lane="")
         shop.insert(3, operation_id="order-3", lane="")
@@ -285,6 +286,7 @@ async def test_kept_cancellation_is_definite_only_if_it_came_before_the_command_
 
     async with shop.node(KEEP, define=define):
         await take(shop, "first", resource="bank")
+        await reaches(shop, "first", "succeeded")  # Otherwise the restore may repeat it.
         due = datetime.now(UTC) + timedelta(seconds=5)
         await take(shop, "in-backup", resource="bank", not_before=due.isoformat())
         await back_up(shop)

@@ -67,6 +67,7 @@ async def test_command_is_cancelled_in_the_cluster_and_as_a_row_and_other_ids_ar
             enqueue(connection, "cards", "charge", 2, id="done")
         await emptied(shop)
         await eventually_async(lambda: shop.charged == [2])
+        await reaches(shop, "done", "succeeded")
         with transaction(shop) as connection:
             enqueue(connection, "cards", "charge", 3, id="row", lane="a")
             enqueue(connection, "cards", "charge", 4, id="behind", lane="a")

@@ -90,6 +90,7 @@ async def test_no_order_is_lost_or_charged_twice(shop):
             return pending <= 1 and len(charged("order")) >= ORDERS and len(charged("renew")) > renewals + 2
 
         await eventually_async(finished, within_s=120, what="all commands")
+        await eventually_async(lambda: len(charged("payout")) >= 20, what="the last payout")
         assert await cli("check", "health", "--strict", *endpoints) == 0
     by_lane = sorted(charged("order"), key=lambda number: number % 50)
     assert by_lane == sorted(range(ORDERS), key=lambda number: number % 50)

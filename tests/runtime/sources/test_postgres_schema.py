@@ -38,7 +38,7 @@ async def test_relay_keeps_working_during_a_schema_migration(shop, migration):
     async with shop.node():
         shop.insert(1)
         await shop.status(relayed=1, backlog=0)
-        await eventually_async(lambda: shop.charged)
+        await eventually_async(lambda: shop.charged and not shop.errors())  # That count may precede the insert.
         shop.execute(migration)
         shop.insert(2, effect="chrage")
         shop.insert(3)
