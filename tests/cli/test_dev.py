@@ -215,6 +215,8 @@ def test_throw_away_node_follows_its_like_but_not_a_kept_directory(dev, tmp_path
 
     for flags in ((), (), ("--data-dir", "data")):
         with dev(target, *flags) as node:
+            if claims == [[]]:  # A thread writes stderr, so the announcement on stdout can overtake this notice.
+                node.wait_until_it_says("Created the database")
             assert (f"Created the database {path}" in node.log.read_text()) == (claims == [[]])
             eventually(lambda: claim() not in claims, within_s=30, what="the claim")
             claims.append(claim())

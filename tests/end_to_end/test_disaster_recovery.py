@@ -15,7 +15,7 @@ from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.resources.common.ledger.audit import read_ledger
 
 from ..waiting import eventually_async
-from .support import LEDGER, credit, endpoints, fencepost, read_table, steady
+from .support import LEDGER, credit, endpoints, fencepost, on_every_node, read_table, steady
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
@@ -64,6 +64,8 @@ async def test_old_cluster_is_fenced_off_after_a_restore(
     async with old.client(timeout_s=2.0) as client:
         with pytest.raises(FencepostError):
             await client.submit(credit("late", lane="a"))
+    # The client may have given up before the old leader called the ledger.
+    await eventually_async(lambda: read_ledger(ledger).refusals, what="the refusal of the late write")
     await old.stop()
     await new.stop()
 
@@ -162,6 +164,8 @@ async def test_wiped_majority_is_excluded_and_reported(make_cluster: Callable[..
     cluster = make_cluster()
     cluster.start()
     await cluster.caught_up(int((await cluster.ready())["commit_index"]))
+    # n1 recognizes a wiped node only if it knew it before, and two followers can catch up without having met.
+    await on_every_node(cluster, lambda status: all(peer["connected"] for peer in status["peers"].values()))
     for node in ("n2", "n3"):
         cluster.kill(node)
         shutil.rmtree(cluster.data_path(node))

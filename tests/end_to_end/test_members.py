@@ -63,17 +63,18 @@ async def test_members_are_added_and_removed_under_load(make_cluster: Callable[.
             ran = await command(cluster, "member", "add", "n4", address)
             assert ran.code == 0, ran.stderr
             assert ran.document()["configuration"]["voters"] == ["n1", "n2", "n3", "n4"]
-            assert logged(cluster, "n4", "state restored")
+            await eventually_async(lambda: logged(cluster, "n4", "state restored"), what="the restore in n4's log")
             await load.answered(len(load.answers) + 20)
 
             # A node restarted with its old configuration file uses the cluster's current membership.
             leader = (await cluster.ready())["node_id"]
             follower = next(node for node in first["voters"] if node != leader)
+            await cluster.all_ready()  # The addition may have been committed without this follower.
             await cluster.stop(follower)
             cluster.start(follower)
             await cluster.caught_up(int((await cluster.ready())["commit_index"]), follower)
             assert (await status_of(cluster, follower))["voters"] == ["n1", "n2", "n3", "n4"]
-            (warning,) = logged(cluster, follower, OTHER_PEERS)
+            (warning,) = await eventually_async(lambda: logged(cluster, follower, OTHER_PEERS), what="the warning")
             assert warning["cluster"] == sorted({"n1", "n2", "n3", "n4"} - {follower})
 
             # Removing the leader transfers leadership first.

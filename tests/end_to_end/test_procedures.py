@@ -60,6 +60,9 @@ class Operator:
         if (await self.cluster.leader())["node_id"] != node:
             await self.run(f"cluster transfer-leader {node}")
         await self.serves()
+        # One follower is enough to serve, but a node can be spared only once both have answered the new leader.
+        for each in self.cluster.nodes:
+            await self.run(f"wait --for node={each}:caught-up")
 
     async def rolling_restart(self):
         for node in self.cluster.nodes:
