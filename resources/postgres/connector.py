@@ -14,6 +14,9 @@ from .errors import sqlstate
 from .tls import transports
 from .url import Host, hosts_of, parse, server_settings, with_defaults
 
+GRACE_S = 0.1
+"""How long an attempt to connect goes on after its caller is cancelled."""
+
 _PASSED_ON = ("user", "password", "passfile", "krbsrvname", "gsslib")
 _TCP_OPTIONS = {
     "keepalives_idle": "TCP_KEEPIDLE",
@@ -100,8 +103,8 @@ class Connector:
         errors: list[Exception] = []
         for ssl in await asyncio.to_thread(transports, parameters, self._tls, host.name):
             try:
-                return await asyncpg.connect(
-                    host=host.address or None, port=host.port, ssl=ssl, timeout=timeout_s, **options
+                return await _with_grace(
+                    asyncpg.connect(host=host.address or None, port=host.port, ssl=ssl, timeout=timeout_s, **options)
                 )
             except TimeoutError:
                 raise TimeoutError(f"no answer within {timeout_s:g} s") from None
@@ -112,6 +115,31 @@ class Connector:
         # If connecting fails both with and without TLS, report the most informative error. A wrong password says more
         # than a pg_hba.conf rule that refuses one of the two ways.
         raise max(errors, key=lambda e: (isinstance(e, asyncpg.InvalidPasswordError), not isinstance(e, OSError)))
+
+
+async def _with_grace(connecting: Awaitable[Any]) -> Any:
+    """Return the new connection. If the caller is cancelled, let the attempt go on briefly, and discard its result.
+
+    If asyncpg is cancelled just as the server accepts, it abandons a failed future, which asyncio logs as an error.
+    """
+    attempt = asyncio.ensure_future(connecting)
+    try:
+        await asyncio.wait([attempt])
+    except asyncio.CancelledError:
+        attempt.add_done_callback(_discard)
+        try:
+            for _ in range(10):  # A stall of the event loop uses up only one of these waits.
+                await asyncio.wait([attempt], timeout=GRACE_S / 10)
+        finally:
+            attempt.cancel()
+            await asyncio.wait([attempt])
+        raise
+    return attempt.result()
+
+
+def _discard(attempt: asyncio.Future[Any]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().terminate()
 
 
 def _set_keepalives(connection: Any, parameters: Mapping[str, str]) -> None:
