@@ -32,7 +32,7 @@ class Judge:
         self._last_code = 0
 
     def exempt(self, exemption: Exemption, works: Iterable[Work]) -> None:
-        self.evidence.exempt[exemption].update(set(works))
+        self.evidence.grant(exemption, works, time.time())
 
     def read(self) -> Evidence:
         """The tables are read last, so that they include the order of every effect."""
@@ -44,8 +44,7 @@ class Judge:
     def waiting(self, due_by: float) -> list[Work]:
         """The unfinished work that was due by this time, oldest first."""
         _report(1, wrong_effects(self.read()))
-        unfinished = self.evidence.unfinished()
-        return sorted((work for work, due in unfinished.items() if due <= due_by), key=unfinished.__getitem__)
+        return self.evidence.waiting(due_by)
 
     def alarm(self) -> str:
         """Run the check that monitoring runs. Returns what it says if it fails, and otherwise an empty string."""

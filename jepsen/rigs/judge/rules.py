@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import cached_property
@@ -18,6 +18,8 @@ LEDGERS = 3
 """The number of lanes for bookings."""
 FINAL = ("succeeded", "failed", "cancelled")
 """The endings that wait for nobody."""
+FOLLOWS = {"charged": "charge", "mailed": "mail"}
+"""The effect whose ending each follow-up reports."""
 
 
 class Violation(Exception):
@@ -46,6 +48,10 @@ class Exemption(Enum):
     LOST_WITH_DATABASE = "lost with the database"
     REPORTED_BY_DRILL = "reported by a drill"
     CLOCK_AHEAD = "clock ahead"
+
+
+MOVES = (Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED)
+"""The exemptions for work that the operator has sent to the end of its lane."""
 
 
 @dataclass
@@ -116,6 +122,14 @@ class Evidence:
     period_s: float
     ordered_follow_ups: bool = True
     exempt: dict[Exemption, Counter[Work]] = field(default_factory=lambda: defaultdict(Counter))
+    moved_at: dict[Work, float] = field(default_factory=dict)
+
+    def grant(self, exemption: Exemption, works: Iterable[Work], now: float) -> None:
+        for work in set(works):
+            self.exempt[exemption][work] += 1
+            if exemption in MOVES:
+                # Work is unfinished until its follow-up has reported it, so it waits wherever the follow-up does.
+                self.moved_at[Work(FOLLOWS.get(work.effect, work.effect), work.ticket)] = now
 
     def excuses(self, work: Work, *exemptions: Exemption) -> bool:
         return any(work in self.exempt[each] for each in exemptions)
@@ -142,6 +156,11 @@ class Evidence:
             if work in applied or self.orders[work.ticket].may_fail(work.effect):
                 found.pop(work, None)
         return found
+
+    def waiting(self, due_by: float) -> list[Work]:
+        """The unfinished work that was due by this time, oldest first. Work that was moved is as old as its move."""
+        due = {work: at for work, at in self.unfinished().items() if at <= due_by}
+        return sorted(due, key=lambda work: (max(due[work], self.moved_at.get(work, 0)), due[work]))
 
 
 # -- rule 1 -------------------------------------------------------------------------------------------
@@ -170,7 +189,7 @@ def _out_of_order(evidence: Evidence) -> Iterator[str]:
     for work in dict(evidence.applied):
         if lane := _lane(evidence, work):
             ahead = latest[work.effect, lane] = max(work, latest.get((work.effect, lane), work))
-            moved = evidence.excuses(work, Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED)
+            moved = evidence.excuses(work, *MOVES)
             if ahead != work and evidence.orders[work.ticket].precedes(evidence.orders[ahead.ticket]) and not moved:
                 yield f"{ahead} overtook {work} in lane {lane}"
 

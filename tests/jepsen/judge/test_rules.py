@@ -108,6 +108,17 @@ def test_report_must_match_the_provider(applied, ticket, state, right):
     assert any(wrong_reports(evidence)) != right
 
 
+@pytest.mark.parametrize("exemption", Exemption)
+@pytest.mark.parametrize(("moved", "awaited"), [("book", "book"), ("charged", "charge"), ("mailed", "mail")])
+def test_moved_work_is_still_awaited_but_at_its_new_place(exemption, moved, awaited):
+    orders = {ticket: Order(ticket, "ada", ticket) for ticket in (2, 1, 3, 4)}
+    evidence = Evidence(orders, {ticket: Row(ticket, None, None) for ticket in orders}, [], period_s=100)
+    evidence.grant(exemption, [Work(moved, 2), Work(moved, 1)], now=3.5)
+    tickets = [each.ticket for each in evidence.waiting(4) if each.effect == awaited]
+    assert tickets == ([3, 1, 2, 4] if exemption in MOVED else [1, 2, 3, 4])
+    assert Work(awaited, 1) in evidence.waiting(1)
+
+
 def test_silence_counts_from_the_last_alarm_or_progress():
     silence, step = Silence(), PATIENCE_S + 1
     silence.observe(0, work("mail-1"), alarm=False)
