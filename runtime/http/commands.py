@@ -257,20 +257,22 @@ async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: floa
     turns: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)
     command_in = partial(command_of, None, call.query.generate_id, trace_of(call))
 
-    def parse(first: int, window: bytes) -> dict[int, codec.Command | CommandInvalid]:
-        found: dict[int, codec.Command | CommandInvalid] = {}
+    def parse(first: int, window: bytes) -> dict[int, codec.Command | bytes]:
+        """The command of each line, or the answer to the line if it is invalid."""
+        found: dict[int, codec.Command | bytes] = {}
         for number, line in enumerate(window.split(b"\n"), first):
             try:
                 if line.strip():
                     found[number] = command_in(line, f"{key}-{number}" if key else None)
             except CommandInvalid as error:
-                found[number] = error
+                # Keeping the error would make a cycle through its traceback. Collecting many of those delays Raft.
+                found[number] = _failed_line(number, error)
         return found
 
-    async def submit(number: int, command: codec.Command | FencepostError, skip: FencepostError | None) -> Any:
+    async def submit(number: int, command: codec.Command | bytes, skip: FencepostError | None) -> bytes:
         nonlocal stopped
-        if isinstance(command, FencepostError):
-            return _failed_line(number, command)
+        if isinstance(command, bytes):
+            return command
         if skip is not None:
             return _failed_line(number, skip, id=command.operation_id)
         try:
@@ -281,7 +283,7 @@ async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: floa
                 # Stop the batch: later lines could overtake this one in its lane, and each would wait for the timeout.
                 stopped = stopped or Busy(f"not sent, because line {number} ended with {error.code}")
             return _failed_line(number, error, id=command.operation_id)
-        return BatchLine(number, _receipt(command, answer))
+        return encode(BatchLine(number, _receipt(command, answer)))
 
     lines = data.split(b"\n")
     for start in range(0, len(lines), _WINDOW):
@@ -289,11 +291,11 @@ async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: floa
         commands = await call.parse(partial(parse, start + 1), window, inline_bytes=0)
         async with call.backend.batch_windows:
             results = await asyncio.gather(*(submit(*each, stopped) for each in commands.items()))
-        yield b"".join([encode(each) + b"\n" for each in results])
+        yield b"".join([each + b"\n" for each in results])
 
 
-def _failed_line(number: int, error: FencepostError, **more: str) -> dict[str, Any]:
-    return {"line": number, "problem": Raw(error_answer(error, **more).body.rstrip())}
+def _failed_line(number: int, error: FencepostError, **more: str) -> bytes:
+    return encode({"line": number, "problem": Raw(error_answer(error, **more).body.rstrip())})
 
 
 async def list_commands(call: ApiRequest) -> Any:

@@ -1,6 +1,7 @@
 """The HTTP API of a single node."""
 
 import asyncio
+import gc
 import gzip
 import json
 from urllib.parse import quote
@@ -9,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost import Client, Command, NoLeader, OperationIdExpired, OperationIdReused, PermissionDenied, Wait
+from fencepost.base.errors import CommandInvalid
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.runtime.http import backend, commands
 from fencepost.transport.http import connection as http_connection
@@ -230,6 +232,20 @@ async def test_a_batch_answers_each_line_keeps_lane_order_and_can_be_listed(http
         ids += [each["id"] for each in page["commands"]]
         query["cursor"] = page["next_cursor"]
     assert ids == [f"k-{n}" for n in range(19, 9, -1)]
+
+
+async def test_invalid_lines_leave_no_errors_for_the_garbage_collector(http):
+    def errors():
+        return sum(type(each) is CommandInvalid for each in gc.get_objects())
+
+    gc.disable()
+    try:
+        before = errors()
+        answers = await batch(http, ["1", "{", CREDIT] * 100)
+        assert errors() <= before
+    finally:
+        gc.enable()
+    assert [(each["line"], each["problem"]["status"]) for each in answers] == [(n, 400) for n in range(1, 301)]
 
 
 async def test_commands_are_listed_by_time_and_error(http):
