@@ -18,7 +18,7 @@ class Release(NamedTuple):
     cluster_module: str
     """The module of this release from which ``node_command`` imports its helpers."""
     refusal: str
-    """The error code with which this release refuses a data directory of the current feature level."""
+    """The error code with which this release refuses a data directory of a higher feature level."""
 
 
 RELEASES = {

@@ -109,8 +109,11 @@ async def logged(cluster, node, text, after=0):
 
 
 async def upgrade(cluster, level, old, new):
+    can_rise = level < SUPPORTED_LEVEL
+
     async def refused(reason):
-        assert re.search(reason, await command(cluster, "cluster upgrade", 6))
+        if can_rise:
+            assert re.search(reason, await command(cluster, "cluster upgrade", 6))
 
     await command(cluster, f"snapshot save {cluster.folder}/backup")
     await replace(cluster, "n1", new, snapshot_from="n2")
@@ -119,7 +122,8 @@ async def upgrade(cluster, level, old, new):
     await replace(cluster, "n2", new, snapshot_from="n1")
     await refused(f"n3,? supports only level {level}")
     await replace(cluster, "n3", new, snapshot_from="n1")
-    assert f"feature level {level} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
+    if can_rise:
+        assert f"feature level {level} of {SUPPORTED_LEVEL}" in await command(cluster, "status")
     await command(cluster, "check health --strict")
 
     await replace(cluster, "n1", old, snapshot_from="n2")
@@ -128,7 +132,8 @@ async def upgrade(cluster, level, old, new):
     await digests_agree(cluster)
     await replace(cluster, "n1", new, snapshot_from="n2")
 
-    assert f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
+    said = await command(cluster, "cluster upgrade")
+    assert (f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in said) == can_rise
     await digests_agree(cluster)
     await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
     await command(cluster, "check health --strict")
@@ -191,13 +196,14 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     assert client.returncode == 0
     await cluster.caught_up((await cluster.leader())["commit_index"])
 
-    await cluster.stop("n3")
-    cluster.prepare("n4")
-    cluster.commands |= {"n3": old, "n4": old}
-    cluster.start("n3", "n4")
-    assert await cluster.exit_code("n3", within_s=60) == 2
-    await logged(cluster, "n3", release.refusal)
-    await logged(cluster, "n4", f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}")
+    if release.level < SUPPORTED_LEVEL:
+        await cluster.stop("n3")
+        cluster.prepare("n4")
+        cluster.commands |= {"n3": old, "n4": old}
+        cluster.start("n3", "n4")
+        assert await cluster.exit_code("n3", within_s=60) == 2
+        await logged(cluster, "n3", release.refusal)
+        await logged(cluster, "n4", f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}")
 
     await cluster.stop()
     found = audit(cluster, acknowledged, voters=("n1", "n2", "n3"))
