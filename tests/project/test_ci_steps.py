@@ -37,6 +37,16 @@ def test_the_summary_repeats_the_last_lines_of_failed_steps(tmp_path):
     assert {"1", "100", "cause", "fine"} & repeated == {"100", "cause"}
 
 
+def test_only_the_test_files_of_a_failed_step_are_kept(tmp_path):
+    write = "sh -c 'touch \"${PYTEST_DEBUG_TEMPROOT:?}/$0.log\"; exit $0'"
+    steps = f"step a 9 {write} 1; step b 9 {write} 0; step c 9 false"
+    script = f"set -euo pipefail; export TMPDIR=$PWD; whole=60; . '{ROOT}/.ci/steps'; {steps}; summary"
+    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    (kept,) = tmp_path.glob("ci.*")
+    assert (kept / "1.log").exists()
+    assert re.findall("the files of (.*) are kept in (.*)", ran.stdout) == [("a", str(kept))]
+
+
 def test_ctrl_c_ends_the_running_step(tmp_path):
     script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; step a 30 sh -c 'echo $$; exec tail -f /dev/null'"
     words = ["env", "--default-signal=INT", "bash", "-c", script]
