@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.jepsen.rigs.cluster import workload
 from fencepost.jepsen.rigs.cluster.__main__ import conclude
 from fencepost.jepsen.rigs.cluster.nemesis import FAULTS, SCHEDULE
 from fencepost.jepsen.rigs.cluster.preludes import NO_DEDUPE, NO_FENCE, NO_LANES
@@ -52,7 +53,11 @@ async def test_commands_take_effect_once_and_in_order_despite_kills_and_freezes(
     [(NO_FENCE, "F1 token order"), (NO_DEDUPE, "F2 effect once"), (NO_LANES, "F6 lane order")],
     ids=["no fence", "no dedupe", "no lanes"],
 )
-async def test_run_detects_a_fault_planted_in_the_nodes(folder: Path, prelude: str, violated: str) -> None:
+async def test_run_detects_a_fault_planted_in_the_nodes(folder: Path, monkeypatch, prelude: str, violated: str) -> None:
+    if prelude == NO_LANES:
+        # A command can overtake only while another of its lane is running. With many lanes, a run as short as this one
+        # may never have two such commands.
+        monkeypatch.setattr(workload, "LANES", 2)
     outcome = await play(folder, commands=2200, seed=3, prelude=prelude, schedule=("kills", "freezes") * 3)
     assert violated in outcome.verdict.violations, outcome.report
     assert conclude(outcome, lambda line: None) == 1
