@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import importlib
 import logging
@@ -98,6 +99,20 @@ def pytest_collection(session):
         gc.freeze()
         gc.set_threshold(20_000)  # A node process uses the same threshold.
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item):
+    """Keep the other xdist workers from running long tests beside one that is marked ``alone``."""
+    if not (hasattr(item.config, "workerinput") and item.get_closest_marker("endure")):
+        return (yield)
+    folder = Path(item.config.option.basetemp).parent
+    with (folder / "running.lock").open("a+") as running:
+        # A test holds this second lock while it waits for the first, so that later tests cannot overtake it.
+        with (folder / "starting.lock").open("a") as starting:
+            fcntl.lockf(starting, fcntl.LOCK_EX)
+            fcntl.lockf(running, fcntl.LOCK_EX if item.get_closest_marker("alone") else fcntl.LOCK_SH)
+        return (yield)
 
 
 def pytest_terminal_summary(terminalreporter):

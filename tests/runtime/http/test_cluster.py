@@ -172,6 +172,7 @@ def flood_requests(token):
     }
 
 
+@pytest.mark.alone  # A leader that other tests starve of processor time is right to step down.
 async def test_request_flood_causes_no_election(cluster):
     leader, _ = await cluster.roles()
     context, answered = ssl.create_default_context(cafile=cluster.credentials.ca), Counter()
@@ -202,7 +203,8 @@ async def test_request_flood_causes_no_election(cluster):
             for task in floods:
                 task.cancel()
             await asyncio.wait(floods)
-    assert (await cluster.ready())["term"] == term
+    changes = [line for line in cluster.log_lines(leader) if line["event"] == "role changed" and line["term"] >= term]
+    assert (await cluster.ready())["term"] == term, ", ".join(line["reason"] for line in changes)
 
 
 async def test_requests_survive_the_leaders_death_and_report_a_lost_quorum(cluster):
