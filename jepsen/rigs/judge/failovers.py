@@ -127,13 +127,11 @@ def _repair(site: Site, loss: Loss) -> str:
     site.operator.attend(site.judge.alarm())
     site.recover(quiet=False)
     last_row = max(row.id for row in loss.before.rows.values())
-    last_period = max((work.ticket for work in loss.rows if work.effect == "renew"), default=0)
     burst(site)
     while max(row.id for row in site.judge.read().rows.values()) < last_row:
         burst(site)
     site.recover(quiet=False)
-    while (renewal := site.judge.read().next_renewal()).ticket <= last_period:
-        site.recover(site.judge.evidence.unfinished()[renewal], quiet=False)
+    _await_renewals(site, {work for work in loss.rows if work.effect == "renew"})
     if left := site.form.lines("cluster", "losses"):
         raise Violation(4, f"{left[0]['id']} is still listed after the printed repair")
     counts = Counter(each.lost for each in listed)
@@ -142,3 +140,12 @@ def _repair(site: Site, loss: Loss) -> str:
         f"{len(loss.orders)} orders lost, {paid} of them paid; listed {counts['row']} rows, "
         f"{counts['effect']} effects and {counts['cancellation']} cancellations"
     )
+
+
+def _await_renewals(site: Site, lost: set[Work]) -> None:
+    """Wait for each lost period. The last may come first, if it reached the new primary before it could be held."""
+    end, evidence = time.monotonic() + RECOVERY_S * len(lost), site.judge.evidence
+    while missing := lost - dict(site.judge.read().applied).keys():
+        if time.monotonic() > end:
+            raise Violation(2, f"{min(missing)} has not taken effect after the printed repair")
+        site.recover(evidence.unfinished()[evidence.next_renewal()], quiet=False)

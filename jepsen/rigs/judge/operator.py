@@ -34,6 +34,8 @@ class Operator:
         self._form, self._database, self._providers, self._judge, self._note = form, database, providers, judge, note
         self._in_doubt_since: dict[tuple[str, int], float] = {}
         self._lost_rows: set[str] = set()
+        self._renewed: set[str] = set()
+        """The renewals whose rows are lost but whose effects exist, according to the list of losses."""
 
     def attend(self, alarm: str) -> None:
         """Deal with what the alarm names, once the cause is repaired. Doing more would hide a missing alarm."""
@@ -128,6 +130,9 @@ class Operator:
         if "fencepost cluster losses" in alarm:
             losses, tables = self._form.lines("cluster", "losses"), self._database.tables()
             self._lost_rows |= {each["id"] for each in losses if each["row_lost"]}
+            renewals = [each for each in losses if each["effect"] == "renew" and each["state"] == "succeeded"]
+            self._renewed |= {each["id"] for each in renewals if each["lost"] == "row"}
+            self._renewed -= {each["id"] for each in losses if each["lost"] == "effect"}
             redone = [each for each in losses if each["lost"] == "effect" and not each["row_lost"]]
             self._judge.exempt(Exemption.REDONE, (_work(each, tables) for each in redone))
         if "fencepost cluster redo db" in alarm:
@@ -135,15 +140,24 @@ class Operator:
         if "fencepost cluster accept app" in alarm:
             self.run("cluster", "accept", "app", *["--cancel"] * ("--cancel" in alarm), check=True)
         if "refused row" in alarm:
-            self._rename_refused_rows()
+            self._repair_refused_rows()
 
-    def _rename_refused_rows(self) -> None:
-        """The next row of a lane may be refused as soon as the row before it has been taken."""
-        while renamed := self._database.execute(
-            "UPDATE fencepost_outbox SET operation_id = operation_id || '-new', error = NULL "
-            "WHERE error LIKE 'OPERATION_ID_REUSED%' RETURNING operation_id"
-        ):
-            self._decide(f"give refused rows the ids {', '.join(id for (id,) in renamed)}")
+    def _repair_refused_rows(self) -> None:
+        """Delete a row if it is the same work as the lost command and its effect exists. Otherwise give it a new id.
+
+        Only a renewal is the same work, because a booking under a lost id belongs to a new order. The next row of a
+        lane may be refused as soon as the row before it has been taken.
+        """
+        execute = self._database.execute
+        while rows := execute("SELECT id, operation_id FROM fencepost_outbox WHERE error LIKE 'OPERATION_ID_REUSED%'"):
+            for row, id in sorted(rows):
+                if id in self._renewed:
+                    self._decide(f"delete the refused row of {id}")
+                    execute("DELETE FROM fencepost_outbox WHERE id = :row", row=row)
+                else:
+                    self._decide(f"give a refused row the id {id}-new")
+                    rename = "UPDATE fencepost_outbox SET operation_id = :id, error = NULL WHERE id = :row"
+                    execute(rename, id=f"{id}-new", row=row)
             self._form.processes.supervise(1)
 
 
