@@ -64,8 +64,18 @@ class Capabilities:
         """Make the target refuse this attempt and all earlier ones, should they still arrive. False if it cannot."""
         return False
 
-    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
-        """For each success, whether the ledger still has it. NOT_APPLIED proves that its effect is lost. Read-only."""
+    async def _find_server(self, left: str = "") -> str:
+        """The server on which the ledger answers now; empty if it has none, or cannot tell. Read-only.
+
+        ``left`` is a server that no longer has the database's address. Connections to it are given up.
+        """
+        return ""
+
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
+        """For each success, whether the ledger still has it. NOT_APPLIED proves that its effect is lost. Read-only.
+
+        Raises :class:`ResourceUnavailable` if ``server`` is given, and another one answers.
+        """
         return [Found.UNKNOWN] * len(successes)
 
     def take_over(self, previous: Any) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum, StrEnum
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeGuard, runtime_checkable
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
 from ..base.metadata import NO_METADATA, CarriesMetadata
 from ..base.token import FencingToken
@@ -52,16 +52,44 @@ class Attempt(NamedTuple):
         """The value of ``time.monotonic()`` at the command's deadline, after which its handler must not start."""
         return math.inf
 
+    @property
+    def _server(self) -> str:
+        """The only server on which a ledger may execute the attempt. If it is empty, any server may."""
+        return ""
+
+    @property
+    def _redoes(self) -> str:
+        """The :func:`execution_of` the success whose lost effect this attempt replaces; empty if there is none."""
+        return ""
+
+
+def execution_of(lane_position: int, operation_id: str) -> str:
+    """Names one run of a command. The id alone would not, because it can be used again after the retention."""
+    return f"{lane_position}:{operation_id}"
+
 
 class AttemptWithMetadata(CarriesMetadata, Attempt):
     _start_by = math.inf
+    _server = _redoes = ""
 
     @classmethod
-    def of(cls, fields: Iterable[Any], metadata: Mapping[str, str], start_by: float = math.inf) -> Attempt:
+    def of(
+        cls,
+        fields: Iterable[Any],
+        metadata: Mapping[str, str],
+        start_by: float = math.inf,
+        server: str = "",
+        redoes: str = "",
+    ) -> Attempt:
         attempt = tuple.__new__(cls, fields)
-        attempt._start_by = start_by
+        attempt._start_by, attempt._server, attempt._redoes = start_by, server, redoes
         attempt.metadata = dict(metadata)  # A copy, because a resource must not be able to change replicated state.
         return attempt
+
+    def _replace(self, **changes: Any) -> Self:
+        copy = super()._replace(**changes)
+        copy._start_by, copy._server, copy._redoes = self._start_by, self._server, self._redoes
+        return copy
 
 
 class AttemptStatus(IntEnum):

@@ -108,7 +108,7 @@ class ResourceClient:
         finally:
             self.under_way -= 1
 
-    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         found: list[Found] = await self._call("look-up", NO_TOKEN, "", (), successes)
         return found
 

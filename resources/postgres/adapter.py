@@ -163,7 +163,7 @@ class PostgresResource(LedgerAdapter):
             await self._fetch_row(f"{tables.READ_FENCE} FOR SHARE", self.name)
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
-    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         rows = await self._reader.find_missing(successes)
         return judge_successes(successes, rows, self._cluster_id, self._claimed.token)
 

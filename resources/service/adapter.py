@@ -215,7 +215,7 @@ class ServiceResource(HandlerAdapter):
         reply = await self._require("rule_out", token, holder, "done", "not_attempted", "missing", commands=[command])
         return reply.outcome == "done"
 
-    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         """During a deploy, an older worker may refuse the call. That counts as an outage, so the leader asks again."""
         if not self._has_ledger:
             return await super()._look_up_successes(successes)

@@ -127,7 +127,7 @@ class SqliteResource(LedgerAdapter):
     async def query(self, attempt: Attempt) -> Answered:
         return await self._thread.call(self._query, attempt)
 
-    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         """This waits for the current batch. A second connection could pair a replaced file with the old file's WAL."""
 
         def read() -> list[Found]:

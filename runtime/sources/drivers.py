@@ -26,6 +26,8 @@ class Database(NamedTuple):
     """True for SQLite, False for PostgreSQL."""
     autocommit: bool
     """Whether a statement would commit by itself."""
+    driver: object = None
+    """The driver's connection, whichever wrapper it was reached through."""
 
 
 Steps = Generator[tuple[str, Sequence[Any]], list[tuple[Any, ...]], T]
@@ -54,7 +56,8 @@ async def run_async(connection: Any, work: Work[T]) -> T:
         raise _unsupported(connection, "the form without _async for a blocking driver")
     async with _synchronised(connection):
         pass
-    steps = work(Database(False, not connection.is_in_transaction() if asyncpg else _autocommits(connection)))
+    autocommit = not connection.is_in_transaction() if asyncpg else _autocommits(connection)
+    steps = work(Database(False, autocommit, connection))
     try:
         sql, parameters = next(steps)
         while True:
@@ -100,7 +103,7 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
     with _synchronised(driver):
         pass
     sqlite = isinstance(driver, sqlite3.Connection)
-    return Database(sqlite, sqlite_autocommits(driver) if sqlite else _autocommits(driver)), execute
+    return Database(sqlite, sqlite_autocommits(driver) if sqlite else _autocommits(driver), driver), execute
 
 
 def _synchronised(driver: Any) -> Any:

@@ -20,6 +20,7 @@ from ..embedding.enqueuing import add_cancellation, add_command, commands_in
 from ..embedding.protocols import ApplyContext
 from ..operation_ids import new_operation_id
 from .drivers import Database, Steps, run, run_async
+from .handler_rows import rows_on
 from .rows import command_of
 from .table import ADDED_COLUMNS, CANCELLATION, POSTGRES_ADDED, SQLITE_ADDED, Row, how_to_create
 
@@ -45,7 +46,7 @@ def enqueue(
 
     ``connection`` is one of sqlite3, psycopg, psycopg2, Django or SQLAlchemy, or a SQLAlchemy session. The other
     arguments are those of :class:`Command`, but the payload must be JSON. The default id of a scheduled command holds
-    its ``not_before`` time.
+    its ``not_before`` time. In a database handler's transaction, it is a UUIDv8 derived from the handler's command.
 
     Raises :class:`CommandInvalid` before it uses the connection. Raises :class:`ConfigurationError` in autocommit, or
     if the table lacks a column that the command needs.
@@ -56,7 +57,7 @@ def enqueue(
     if isinstance(connection, ApplyContext):
         return add_command(connection, resource, effect, _as_json, payload, id, lane, not_before, deadline, metadata)
     command = _command(resource, effect, payload, id, lane, not_before, deadline, metadata)
-    return run(connection, partial(_insert, command))
+    return run(connection, partial(_insert, command, default_id=id is None))
 
 
 async def enqueue_async(
@@ -73,7 +74,7 @@ async def enqueue_async(
 ) -> str:
     """:func:`enqueue` for asyncpg, and for the asyncio classes of psycopg and SQLAlchemy."""
     command = _command(resource, effect, payload, id, lane, not_before, deadline, metadata)
-    return await run_async(connection, partial(_insert, command))
+    return await run_async(connection, partial(_insert, command, default_id=id is None))
 
 
 def enqueue_cancel(connection: object, id: str | UUID) -> None:
@@ -148,17 +149,19 @@ def _as_json(payload: object) -> bytes:
     return _command("-", "-", payload, "-", None, None, None, None).payload
 
 
-def _insert(command: codec.Command, database: Database) -> Steps[str]:
+def _insert(command: codec.Command, database: Database, *, default_id: bool = False) -> Steps[str]:
     if database.autocommit:
         raise ConfigurationError(
             "enqueue needs an explicit transaction: in autocommit, the command would commit without your data",
             next_step="begin a transaction, then enqueue and write on the same connection",
         )
+    if (of_handler := rows_on(database.driver)) and default_id:
+        command = command._replace(operation_id=of_handler.next_id(command.resource, command.effect))
     row: dict[str, object] = dict(
         zip(_COLUMNS, (*map(str.__str__, command[:4]), command.payload.decode()), strict=True)
     )
     needed = bool(command.not_before_ns or command.deadline_ns or command.metadata)
-    metadata = codec.with_trace(command, current_trace()).metadata
+    metadata = codec.with_trace(of_handler.marked(command) if of_handler else command, current_trace()).metadata
     if needed or metadata:
         if database.sqlite:
             # Take the write lock before reading the columns. A transaction that has read does not wait for that lock:

@@ -14,6 +14,7 @@ from ...base import values
 from ...base.errors import CommandInvalid
 from ...base.times import moment_ns
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, check_note, with_metadata
+from .handler_rows import REDONE
 from .table import CANCELLED, METADATA_CHARACTERS_MAX, Row
 
 _UNDECODED = re.compile(r"[\udc80-\udcff]")
@@ -96,4 +97,4 @@ def _metadata(text: str | None) -> dict[str, str] | None:
         raise CommandInvalid(f"invalid metadata: {error}") from None
     if found is not None and not isinstance(found, dict):
         raise CommandInvalid("the metadata is not a JSON object")
-    return {key: value for key, value in (found or {}).items() if value is not None} or None
+    return {key: value for key, value in (found or {}).items() if value is not None and key != REDONE} or None

@@ -60,7 +60,7 @@ class DatabaseResource(PythonResource):
         await self._runner.ledger.rule_out(Leader(self._cluster_id, token, holder), attempt)
         return True
 
-    async def _look_up_successes(self, successes: Sequence[Success]) -> list[Found]:
+    async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         claimed = self._fence.token if self._fence else None
         return await self._runner.ledger.look_up_successes(self._cluster_id, claimed, successes)
 

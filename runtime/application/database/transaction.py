@@ -19,6 +19,7 @@ from ....resources.python.endings import printable
 from ....resources.python.runner import Leader
 from ....resources.sqlite.connection import primary_code
 from ...sources.drivers import Database, Steps, Work, run, run_async
+from ...sources.handler_rows import lent_to_handler
 from . import durability, roles, scripts
 from .connections import borrow, is_django, resolved
 from .scripts import MUST_NOT_COMMIT
@@ -40,6 +41,7 @@ class Transaction:
         self._stack = stack
         self._awaits = awaits
         self._steps: LedgerSteps
+        self._database: Database
         self._lent = False
         self._driver: Any = connection
         """The driver's own connection, which Django and SQLAlchemy wrap."""
@@ -71,6 +73,7 @@ class Transaction:
         On PostgreSQL, the ledger's statements run as ``role``, whichever role a hook or the handler takes.
         """
         self._attempt, self._role = attempt, role
+        self._stack.enter_context(lent_to_handler(self._database.driver, leader.cluster_id, attempt))
         if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
         if not self.is_sqlite and await self._send(
@@ -181,7 +184,7 @@ class Transaction:
                 f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
                 next_step="return a connection of sqlite3, psycopg, psycopg2, asyncpg or Django, or use SQLAlchemy",
             )
-        database = await self._execute(_describe)
+        database = self._database = await self._execute(_describe)
         self._steps, self.is_sqlite = LedgerSteps(self._resource, database), database.sqlite
 
     async def begin_reading(self) -> None:

@@ -1,0 +1,67 @@
+"""Makes the rows that a database handler enqueues recognisable when the handler is executed again.
+
+A database that goes back in time loses a handler's effect together with its rows, although their commands may have
+run. So a default id is derived from the handler's command, and a redone handler marks its rows.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from uuid import UUID
+
+from ...base.errors import CommandInvalid
+from ...base.metadata import check_metadata
+from ...outbox.resource import Attempt, execution_of
+from ...outbox.state.codec import Command, with_metadata
+
+REDONE = "fencepost-redone"
+"""The key that marks a redone handler's row, in its metadata. The relay removes it."""
+_TAG = "-8fe7-a90"
+"""The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
+
+_lent: dict[int, HandlerRows] = {}
+"""By the ``id()`` of the driver's connection. Rows on other connections do not share the handler's transaction."""
+
+
+class HandlerRows:
+    """The rows of one transaction of a handler."""
+
+    def __init__(self, cluster_id: str, attempt: Attempt) -> None:
+        self._cluster_id = cluster_id
+        self._attempt = attempt
+        self._counts = Counter[tuple[str, str]]()
+
+    def next_id(self, resource: str, effect: str) -> str:
+        """The payload is left out, because it may hold a time or a number that differs in each execution."""
+        self._counts[resource, effect] += 1
+        execution = self._attempt._redoes or execution_of(self._attempt.index, self._attempt.operation_id)
+        text = "\n".join((self._cluster_id, execution, resource, effect, str(self._counts[resource, effect])))
+        digits = str(UUID(bytes=hashlib.blake2b(text.encode(errors="replace"), digest_size=16).digest()))
+        return digits[:13] + _TAG + digits[22:]
+
+    def marked(self, command: Command) -> Command:
+        if self._attempt._redoes:
+            with suppress(CommandInvalid):  # Without room for the mark, the row is treated like the application's.
+                check_metadata(metadata := {**command.metadata, REDONE: ""})
+                return with_metadata(command, metadata)
+        return command
+
+
+@contextmanager
+def lent_to_handler(driver: object, cluster_id: str, attempt: Attempt) -> Iterator[None]:
+    _lent[id(driver)] = HandlerRows(cluster_id, attempt)
+    try:
+        yield
+    finally:
+        _lent.pop(id(driver), None)
+
+
+def rows_on(driver: object) -> HandlerRows | None:
+    return _lent.get(id(driver))
+
+
+def is_derived(operation_id: str) -> bool:
+    return len(operation_id) == 36 and operation_id[13:22] == _TAG
