@@ -21,6 +21,8 @@ def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Pa
     need = len(endpoints) // 2 + 1
     if not down or len(endpoints) - len(down) >= need:
         return
+    if "up, but excluded" in answers.values():  # Counting endpoints would mislead, and the error has better advice.
+        return
     file = next(iter(_files_of(down, folders)), "")
     some = f"{len(down)} of {len(endpoints)} endpoints do not answer"
     majority = f" and a majority needs {need}" if len(endpoints) > 1 else ""

@@ -13,8 +13,9 @@ import pytest
 
 from fencepost.api.method import to_wire
 from fencepost.api.status import GetStatus, Status
-from fencepost.base.errors import NoEndpoint
-from fencepost.cli.commands.health.cluster_view import leader_of, without_guesses
+from fencepost.base.errors import NoEndpoint, NoLeader
+from fencepost.cli.advice import advise
+from fencepost.cli.commands.health.cluster_view import leader_of, require_leader, without_guesses
 from fencepost.cli.commands.health.status import show, summarise
 from fencepost.cli.commands.health.status_notes import member_lines, warnings
 from fencepost.cli.output import Renderer
@@ -125,6 +126,36 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
     }
     assert leader_of(answers).confirmed
     assert ["HISTORY_CONFLICT" in each for each in warnings(answers)] == [True]
+
+
+@pytest.mark.parametrize(
+    ("states", "members", "advice"),
+    [
+        ("up down down", {}, r"2 of 3 endpoints do not answer and a majority needs 2\. Start a node.*"),
+        ("up up down", {}, r"a majority of the voters is up; if no election succeeds, check .*"),
+        ("up up excluded", {}, r"a majority of the voters is up; .*"),
+        ("up apart down", {}, r"the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"),
+        ("up excluded down", {}, r"excluded voters \(n2\) do not count .*; start those that are down: n3"),
+        ("excluded down down", {}, r"excluded voters \(n1\) do not count .*; start those that are down: n2, n3"),
+        ("up excluded excluded", {}, r"excluded voters \(n2, n3\) leave no majority; restart .* --dry-run"),
+        ("down excluded excluded", {}, r".* leave no majority, even with those that are down \(n1\); .* --dry-run"),
+        ("up down excluded", {"voters": ["n1", "n2"]}, r"a majority of the voters must be up; .* down: n2"),
+        ("up up excluded", {"outgoing": ["n1", "n3"]}, r"excluded voters \(n3\) leave no majority; .*"),
+        ("up", {"voters": []}, r"the nodes that answer are not members; .*"),
+    ],
+)
+def test_without_a_leader_the_advice_fits_the_voters(node: MakeStatus, states: str, members, advice: str) -> None:
+    histories = {"up": {}, "excluded": {"excluded": "wiped"}, "apart": {"conflicts": {"n1": "another backup"}}}
+    answers = {
+        f"{name}:1": node(name, "follower", 1, "", history=histories[state], **members)
+        if state in histories
+        else NoEndpoint("connection refused")
+        for name, state in zip(THREE, states.split(), strict=False)
+    }
+    with pytest.raises(NoLeader) as raised:
+        require_leader(answers)
+    advise(raised.value, list(answers), [])
+    assert re.fullmatch(advice, raised.value.next_step)
 
 
 def test_status_shows_both_foundings(node: MakeStatus) -> None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from ....api.findings import of_one_history
+from ....api.findings import best_informed, of_one_history
 from ....api.method import R
 from ....api.status import Check, GetStatus, Status, resource_check
 from ....base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
@@ -144,9 +144,37 @@ def require_leader(answers: Answers) -> LeaderView:
         raise NoLeader(
             "no leader, and nothing can be committed until there is one",
             tried=_tried(answers),
-            next_step="a majority of the voters must be up; start those that are down",
+            next_step=_way_to_a_leader(reached(answers)),
         )
     return leader
+
+
+def _way_to_a_leader(nodes: Sequence[Status]) -> str:
+    """The advice depends on what keeps each voter from voting. Starting an excluded node again does not help."""
+    newest = best_informed(nodes)
+    able = {each.node_id for each in nodes if not each.history.excluded}
+    barred = {each.node_id for each in nodes} - able
+    # During a change of members, both the old and the new voters need a majority.
+    parts = [set(part) for part in (newest.voters, newest.outgoing) if part]
+    if not parts:
+        return "the nodes that answer are not members; start the voters, or name them with --endpoints"
+    short = [part for part in parts if len(part & able) <= len(part) // 2]
+    if not short:
+        if any(able & each.history.conflicts.keys() for each in nodes if each.node_id in able):
+            return "the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"
+        return "a majority of the voters is up; if no election succeeds, check their disks and the network between them"
+    voters = set().union(*short)
+    excluded, down = ", ".join(sorted(voters & barred)), ", ".join(sorted(voters - able - barred))
+    if not excluded:
+        return f"a majority of the voters must be up; start those that are down: {down}"
+    if all(len(part - barred) > len(part) // 2 for part in short):
+        return f"excluded voters ({excluded}) do not count towards a majority; start those that are down: {down}"
+    also = f", even with those that are down ({down})" if down else ""
+    return (
+        f"excluded voters ({excluded}) leave no majority{also}; restart them on the data directories that they had; "
+        "if those are gone, stop all nodes, and run on each that has kept its data:  "
+        "fencepost cluster recover --unsafe --data-dir DIR --dry-run"
+    )
 
 
 def _tried(answers: Mapping[str, object]) -> list[str]:
@@ -156,5 +184,8 @@ def _tried(answers: Mapping[str, object]) -> list[str]:
             tried.append(f"{endpoint}  {failure_text(endpoint, answer)}")
         elif isinstance(answer, Status):
             leader = f", last leader {answer.leader}" if answer.leader else ""
-            tried.append(f"{endpoint}  up, {answer.role} in term {answer.term}{leader}")
+            state = (
+                "up, but excluded" if answer.history.excluded else f"up, {answer.role} in term {answer.term}{leader}"
+            )
+            tried.append(f"{endpoint}  {state}")
     return tried
