@@ -66,6 +66,13 @@ def test_the_node_becomes_the_only_voter(folder: Path) -> None:
     assert preview_recovery(folder / "n1").configuration == Configuration(("n1",))
 
 
+def test_it_says_how_to_get_back_what_the_log_lacks(folder: Path) -> None:
+    said = " ".join(run(*RECOVER, "--yes").stdout.split())
+    assert "A source with keep_rows gives its rows back by itself" in said
+    assert "in your application's tables and your clients' records" in said
+    assert "without the id, submit only work that has not taken effect" in said
+
+
 def test_the_cluster_id_has_to_be_typed(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fencepost.cli.app.at_terminal", lambda: True)
     wrong = run(*RECOVER, input="c2\n")

@@ -22,6 +22,15 @@ from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import incarnation_option
 from .init import parse_nodes
 
+_LOST_WORK = (
+    "The cluster cannot name the commands that this log lacks. Once it runs:",
+    "  A source with keep_rows gives its rows back by itself. For others, fencepost check health counts them.",
+    "  Find the other work in your application's tables and your clients' records, even if it was acknowledged.",
+    "  If you chose or stored its id, submit it again under that id, but check a naked resource first.",
+    "  A new id is not recognised as a repeat. So without the id, submit only work that has not taken effect,",
+    "  and is not among the unfinished commands in fencepost command list.",
+)
+
 
 @subcommand(
     examples=(
@@ -111,7 +120,7 @@ def recover(
         Column("members before", lambda row: members_text(row["previous_configuration"])),
         MEMBERS,
     ]
-    footer = list(warnings) if dry_run else _next(plan, configuration, data_dir)
+    footer = list(warnings) if dry_run else [*_LOST_WORK, *_next(plan, configuration, data_dir)]
     session.render.show("ClusterRecover", body, columns, footer=footer)
 
 
