@@ -17,6 +17,7 @@ from ...api.cluster import Events, GetEvents, TransferLeader
 from ...api.findings import findings_of, findings_of_all
 from ...api.method import to_wire
 from ...api.reload import Reloaded, ReloadNode
+from ...api.remedies import with_direct_remedies
 from ...api.status import GetStatus, Status
 from ...base.errors import CommandInvalid, FencepostError
 from ...base.replies import Int64
@@ -78,7 +79,7 @@ async def get_cluster(call: ApiRequest) -> Any:
     nodes: list[Any] = [
         {"node_id": name, "error": body.message}
         if isinstance(body, FencepostError)
-        else replace(body, findings=findings_of(body))
+        else with_direct_remedies(replace(body, findings=findings_of(body)))
         for name, body in sorted({**others, own.node_id: own}.items())
     ]
     caller = Caller(principal.name or principal.kind, list(principal.roles))

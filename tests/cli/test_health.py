@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost import Command, Wait
 from fencepost.api.findings import findings_of
+from fencepost.api.method import to_wire
+from fencepost.cli.commands.health import health_notes
+from fencepost.cli.output import Renderer
+from fencepost.outbox.status import Finding, Severity
 from fencepost.runtime.http.metrics import scrape
 
 from ..waiting import eventually
@@ -134,6 +140,73 @@ def test_conflict_between_histories_fails_the_check_and_is_a_metric(tmp_path: Pa
         result = run("check", "health", "--endpoints", cluster.endpoints)
         assert (result.exit_code, "explain HISTORY_CONFLICT" in result.stdout) == (8, True)
         assert b'fencepost_findings{cause="history-conflict"' in cluster.do(lambda: scrape(node)[0])
+
+
+@pytest.mark.parametrize(
+    ("cause", "remedy", "shown"),
+    [
+        ("node-stalled", "fencepost status", "if it is catching up, wait; otherwise read its log, and upgrade or "),
+        ("unread-source", "find out why:  fencepost status", "make that source available, or turn off its "),
+        ("unavailable", "start it, or remove it; see:  fencepost status", "start it, or remove it\n"),
+        ("unavailable", "stop the copy, and see how to go on: fencepost check health", "stop the copy\n"),
+        ("errors", "fencepost status --endpoints other:1", "fencepost status --endpoints other:1\n"),
+        ("errors", "fencepost status, or allow more time", ""),
+        ("errors", "fencepost status", ""),
+    ],
+)
+def test_no_remedy_leads_back_to_the_same_findings(cluster: Cluster, cause: str, remedy: str, shown: str) -> None:
+    def troubled(status: dict[str, Any]) -> dict[str, Any]:
+        status["resources"]["ledger"]["health"] |= {"state": "degraded", "last_error": "it waits", "remedy": remedy}
+        return status | {
+            "findings": [to_wire(Finding("resource", "ledger", Severity.DEGRADED, cause, "it waits", remedy))]
+        }
+
+    cluster.tap.rewrite["status"] = troubled
+    to = ("--endpoints", cluster.endpoints)
+    for words in (("status",), ("check", "health")):
+        text = run(*words, *to).stdout
+        assert re.search(f"remedy: +{re.escape(shown)}", text) if shown else "remedy" not in text, text
+    body = run_json("status", *to)[1]
+    assert body["resources"]["ledger"]["health"]["remedy"] == body["findings"][0]["remedy"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "why"),
+    [
+        (
+            {"supported_level": 2, "version": "0.2.0"},
+            "the leader n1 has version 0.2.0, and only 0.3.0 or later reports it",
+        ),
+        ({}, "the leader n1 has not begun to work on it yet"),
+        ({"role": "follower"}, "n1 has answered, but does not lead"),
+    ],
+)
+def test_unknown_health_blames_a_version_only_if_it_is_old(cluster: Cluster, changes: dict[str, Any], why: str) -> None:
+    status = replace(cluster.client.status(), findings=[], **changes)
+    status.resources["ledger"].health = None
+    [ledger] = [each for each in health_notes.of_all(status) if each.name == "ledger"]
+    assert ledger.summary(Renderer()) == f"unknown: {why}"
+
+
+@pytest.mark.slow
+def test_health_comes_from_the_successor_of_a_leader_that_was_just_deposed(tmp_path: Path) -> None:
+    with Cluster(tmp_path, THREE) as cluster:
+        roles = []
+
+        def depose(status: dict[str, Any]) -> dict[str, Any]:
+            """n2 steps down once the client has found it, and n1 campaigns once n2 has answered as a follower."""
+            if status["node_id"] == "n2":
+                roles.append(status["role"])
+                if roles == ["leader"]:
+                    cluster.nodes["n2"].loop.step_down("a test")
+                elif status["role"] == "follower" and roles.count("follower") == 1:
+                    cluster.nodes["n1"].loop.campaign()
+            return status
+
+        cluster.tap.rewrite["status"] = depose
+        result = run("check", "health", "--endpoints", cluster.endpoints, "--timeout", "30s")
+        assert "follower" in roles
+        assert (result.exit_code, "unknown" in result.stdout) == (0, False), result.stdout
 
 
 def test_status_of_an_earlier_release_gives_the_same_findings(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from ....api.members import Member
+from ....api.remedies import with_direct_remedies
 from ....api.resources import GetFences
 from ....api.status import GetStatus, Status
 from ....base.errors import CheckFailed, FencepostError, NotFound
@@ -113,11 +114,17 @@ async def _assessed_status(client: Client) -> Status:
     """Give a new leader a moment to gather its facts. Otherwise a node that keeps restarting could look healthy."""
     status = await client.status()
     for _ in range(round(STARTING_S / _POLL_S)):
-        if all(each.cause != "starting" for each in status.findings or ()):
+        if not _is_starting(status):
             break
         await asyncio.sleep(_POLL_S)
         status = await client.status()
-    return status
+    return with_direct_remedies(status)
+
+
+def _is_starting(status: Status) -> bool:
+    unknown = any(each.state == "unknown" for each in health_notes.of_all(status))
+    starting = any(each.cause == "starting" for each in status.findings or ())
+    return starting or (unknown and health_notes.measures_health(status))
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------

@@ -14,12 +14,14 @@ from ....raft.reports import Pause
 from ...output import Renderer
 
 _ERROR_LENGTH_MAX = 600
+_HEALTH_LEVEL = 3
+"""The highest feature level of 0.3.0, the first release that measures health."""
 _WITH_STEPS = ("disagreement", "lost-effects")
 """The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
 
 
 class Reading(NamedTuple):
-    """The findings of one subject. ``health`` is None unless a leader of 0.3.0 or later measures the subject."""
+    """The findings of one subject. If it is defined and ``health`` is None, ``why_unknown`` gives the reason."""
 
     subject: str
     name: str
@@ -27,6 +29,7 @@ class Reading(NamedTuple):
     health: Health | None = None
     pause: Pause | None = None
     defined: bool = True
+    why_unknown: str = ""
 
     @property
     def halted(self) -> bool:
@@ -58,7 +61,7 @@ class Reading(NamedTuple):
         if not self.defined:
             return _printable(self.cause.message) if self.cause else "ok"
         if (health := self.health) is None:
-            return "unknown: only a leader of version 0.3.0 or later reports it"
+            return f"unknown: {self.why_unknown}"
         text = f"{health.state} since {render.time(health.since_ns)}"
         if health.stale:
             text += f" (stale: last checked {render.time(health.checked_ns)})"
@@ -90,6 +93,19 @@ def _printable(text: str) -> str:
     return UNPRINTABLE.sub(" ", text[:_ERROR_LENGTH_MAX])
 
 
+def measures_health(status: Status) -> bool:
+    """Whether the node's release measures health when it leads."""
+    return status.supported_level >= _HEALTH_LEVEL
+
+
+def _why_unknown(status: Status) -> str:
+    if status.role != "leader":
+        return f"{status.node_id} has answered, but does not lead"
+    if measures_health(status):
+        return f"the leader {status.node_id} has not begun to work on it yet"
+    return f"the leader {status.node_id} has version {status.version}, and only 0.3.0 or later reports it"
+
+
 def of_all(status: Status) -> list[Reading]:
     """The defined resources and sources, followed by every other subject that has a finding."""
     found: dict[tuple[str, str], list[Finding]] = {}
@@ -97,7 +113,8 @@ def of_all(status: Status) -> list[Reading]:
         found.setdefault((finding.subject, finding.name), []).append(finding)
     defined = [(("resource", name), each.health, each.pause) for name, each in sorted(status.resources.items())]
     defined += [(("source", name), each.health, None) for name, each in status.sources.items()]
-    readings = [Reading(*key, found.pop(key, []), health, pause) for key, health, pause in defined]
+    why = _why_unknown(status)
+    readings = [Reading(*key, found.pop(key, []), health, pause, why_unknown=why) for key, health, pause in defined]
     return readings + [Reading(*key, findings, defined=False) for key, findings in found.items()]
 
 
@@ -116,7 +133,7 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
     """The findings that the summaries leave out. ``remedies`` adds the remedy of the one that each summary shows."""
     for reading in readings:
         for each in reading.findings:
-            if each.message != HALTED and (remedies or each is not reading.cause):
+            if each.message != HALTED and (each is not reading.cause or (remedies and each.remedy)):
                 what = "remedy" if each is reading.cause else _printable(each.message)
                 yield f"{each.subject} {each.name}: {what}:  {_remedy(each)}".removesuffix(":  ")
 

@@ -10,6 +10,7 @@ import click
 
 from ....api.cluster import Election
 from ....api.findings import best_informed, findings_of_all
+from ....api.remedies import with_direct_remedies
 from ....api.status import Outbox, Status, retention_text
 from ....base.errors import FencepostError
 from ....outbox.status import Finding
@@ -69,6 +70,7 @@ async def status(session: Session, watch: bool, interval: int) -> None:
 
 
 def show(render: Renderer, answers: Answers, own_warnings: Sequence[str] = ()) -> None:
+    answers = {at: with_direct_remedies(each) if isinstance(each, Status) else each for at, each in answers.items()}
     warnings = [*notes.warnings(answers), *own_warnings]
     body = summarise(answers) | {"warnings": warnings}
     columns = (*_COLUMNS, notes.pending_column(render), "note=error")

@@ -81,6 +81,12 @@ async def test_repeat_of_a_waiting_request_shares_its_answer_or_gets_409(http, m
     assert not http.node.service._done_waiters
 
 
+async def test_the_findings_for_the_page_do_not_refer_to_the_status(http, monkeypatch):
+    monkeypatch.setattr(http.node.health, "_stalled", lambda: {"n2": "it cannot apply entry 7"})
+    [found] = [each for each in (await http.get("/v1/cluster")).json()["findings"] if each["cause"] == "node-stalled"]
+    assert found["remedy"].startswith("if it is catching up, wait; otherwise read its log")
+
+
 async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monkeypatch):
     def deposed(connection, requests):
         connection.answer([Answer(each.request_id, status, 0, 0, False, "", b"", "", "") for each in requests])
