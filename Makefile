@@ -14,6 +14,7 @@
 #   make compat    the programs and data of every release against this source; see tests/compat/README.md
 #   make baseline  record this version for `make compat`; a step of a release
 #   make soak      like prove, with new seeds for an hour
+#   make stack     1,000 short seeds in which databases and logs go back in time; build/stack.json
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
 #   make pictures  the pictures in docs/pictures; needs chromium
@@ -32,7 +33,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox judge store bank compat baseline soak bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge store bank compat baseline soak stack bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -99,6 +100,9 @@ baseline: $(VENV)/dev.stamp
 
 soak: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)
+
+stack: $(VENV)/dev.stamp
+	$(PY) -m fencepost.jepsen.rigs.proof stack --first 1001 --workers 2 --out build/stack.json $(ARGS)
 
 bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.storage $(STORAGE_ARGS)

@@ -107,7 +107,8 @@ class Run:
         if holders := int(plan.settings.get("holders", 0)):
             stage.contenders.start(holders)
         self._inject(plan.faults, plan.safety_ns)
-        stage.finale()
+        for finale in stage.finales[-int(plan.settings.get("finales", 1)) :]:
+            finale()
         if stage.disaster is not None:
             stage = self._recover(stage.disaster)
         stage.heal()

@@ -44,6 +44,7 @@ class Focus(NamedTuple):
     """The number of nodes; 0 lets the seed choose."""
     faults: int | None = None
     """The most faults, for kinds that submit many commands."""
+    starts_empty: bool = False
 
 
 NO_FOCUS = Focus(nodes=0)
@@ -125,7 +126,7 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     shape, content = stream(seed, "shape"), stream(seed, "faults")
     size = shape.random()
     hard_state = shape.choice(sorted(INITIAL_STATES)) if shape.random() < INITIAL_STATE_SHARE else ""
-    starts_empty = focus.settings.get("on_disk") or focus.settings.get("enqueues")
+    starts_empty = focus.starts_empty or focus.settings.get("on_disk") or focus.settings.get("enqueues")
     hard_state = "" if starts_empty else focus.hard_state or hard_state
     drawn = 5 if size < FIVE_SHARE else 1 if size > 1 - SINGLE_SHARE and not hard_state else 3
     clients = shape.randint(2, CLIENTS_MAX)

@@ -75,8 +75,10 @@ class Stage:
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None
-        self.finale: Callable[[], None] = lambda: None
-        """A fault that runs the world by itself once the fault phase has ended. It may set ``disaster``."""
+        self.finales: list[Callable[[], None]] = []
+        """Faults that run the world by themselves once the fault phase has ended. Only the last of them happens,
+        unless the plan's setting ``finales`` asks for more. The last may set ``disaster``.
+        """
         self.others: list[Client] = previous.others if previous else []
         """Clients that faults created, each for a single job."""
         self.pipelining: list[PipeliningClient] = []

@@ -116,6 +116,8 @@ class Database:
         self.load(other.backup())
         self.keep_ns, self.waited_for = other.keep_ns, other.waited_for
         self.inserted, self.cancelled = set(other.inserted), dict(other.cancelled)
+        self.lost_rows, self.lost_cancellations = set(other.lost_rows), set(other.lost_cancellations)
+        self.has_unnamed_rows = other.has_unnamed_rows
 
     def cancellations(self) -> set[str]:
         """The operation ids whose cancellations are still in the table."""

@@ -20,7 +20,7 @@ def lose_volumes(stage: Stage, pick: int) -> bool:
     """At the end of the fault phase, all members but one come back with empty disks. The fault is counted later, when
     the survivor is recovered by force.
     """
-    stage.finale = partial(_lose_volumes, stage, pick)
+    stage.finales.append(partial(_lose_volumes, stage, pick))
     return False
 
 

@@ -10,7 +10,7 @@ from ....base.levels import RECEIPTS_LEVEL
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.resource import Guarantee
 from ....outbox.state.command_state import CommandState
-from ....outbox.state.loss_table import EFFECT_LOST, Lost
+from ....outbox.state.loss_table import EFFECT_LOST, LossStatus, Lost
 from ....outbox.state.record import TERMINAL, CommandRecord
 from ....runtime.sources.rows import note_of_source
 from ...invariants.outbox.losses import missing_effects, row_of
@@ -22,8 +22,6 @@ from .forgetting import WATCH_NS, ask, heal, insert, is_taken, require, restart,
 from .kind import kind, number, one_of
 
 LANES = ("", "customer.a", "customer.b")
-RECURRING = "recurring"
-"""The id of a row that is lost, and that the older database gives out again."""
 PAGE = 7
 
 Loss = tuple[str, str]
@@ -55,7 +53,7 @@ def restore_source(stage: Stage, to: str, effects: int, nodes: str, cancel: int,
             fault.repair(cancel=bool(cancel), interrupted=nodes == "leader-killed")
             fault.work_on()
 
-    stage.finale = finale
+    stage.finales.append(finale)
     return False
 
 
@@ -76,6 +74,12 @@ class OlderDatabase:
         """Whether the cluster certainly has a receipt for every row that it took since the backup."""
         self._staying: set[str] = set()
         """The rows that have come back, and that must stay in the table because their effects are lost."""
+        self._suffix = "+" * len(stage.finales)
+        self._recurring = f"recurring{self._suffix}"
+        """The id of a row that is lost, and that the older database gives out again."""
+        self._accepted: set[Loss] = set()
+        """The losses that the operator has accepted after an earlier restore."""
+        self._has_lost_rows = False
 
     def _orders(self, count: int, due_s: int = 0) -> list[str]:
         names = [f"order-{len(self._world.submitted) + place}" for place in range(count)]
@@ -91,10 +95,16 @@ class OlderDatabase:
     def prepare(self, to: str) -> bool:
         """Make the work that will come back or be lost. Returns False if the cluster takes no rows."""
         world, database = self._world, self._database
+        unwanted = f"unwanted{self._suffix}"
+        if database.restored:  # The earlier backup belongs to a history that was given up.
+            self._backups = database.backup(), self._resource.backup()
+        losses = self._ledger.reference.at_end().machine.losses.by_number.values()
+        given_up = (LossStatus.ACCEPTED, LossStatus.ABANDONED)
+        self._accepted = {(each.lost, each.operation_id) for each in losses if each.status in given_up}
         lift_limits(world)
         for name in list(world.elect().applier.cluster.pauses):
             ask(self._stage, "resource.resume", name=name)
-        insert(self._stage, "unwanted", due_ns=world.elect().loop.cluster_time_ns() + 60 * SECOND)
+        insert(self._stage, unwanted, due_ns=world.elect().loop.cluster_time_ns() + 60 * SECOND)
         if not within(world, lambda: not database.operation_ids(), seconds=10):
             return False
         self._orders(6)
@@ -104,10 +114,10 @@ class OlderDatabase:
         if to != "idle-standby":
             # If this is the first row that the standby lacks, the new row with its id gets the same number too.
             self._orders(before := self._random.choice((0, 4)))
-            insert(self._stage, RECURRING)
-            database.cancel("unwanted", in_time=False)
+            insert(self._stage, self._recurring)
+            database.cancel(unwanted, in_time=False)
             self._orders(4 - before)
-            if not is_taken(world, database, RECURRING):
+            if not is_taken(world, database, self._recurring):
                 return False
         world.run_for(WATCH_NS)
         if to != "idle-standby":
@@ -124,14 +134,16 @@ class OlderDatabase:
             restart(self._world)
         elif nodes == "leader-killed":
             self._world.later(self._random.randrange(2 * SECOND), self._kill_leader)
+        lost_before = len(self._database.lost_rows)
         self._database.restore(self._backups[0])
+        self._has_lost_rows = len(self._database.lost_rows) > lost_before
         self._database.server += breaks_connections
         if self._has_effects:
             self._resource.restore(self._backups[1])
         if self._is_named and nodes == "running":
             self._staying = {name for what, name in self._lost() if what == Lost.EFFECT} & self._database.commands()
-        if RECURRING in self._database.lost_rows:
-            insert(self._stage, RECURRING)
+        if self._recurring in self._database.lost_rows:
+            insert(self._stage, self._recurring)
         self._orders(self._random.choice((0, 3)))
 
     # -- what is lost, and what the cluster says --------------------------------------------------
@@ -147,7 +159,7 @@ class OlderDatabase:
                 lost.add((Lost.ROW, name))
             elif name in database.lost_cancellations and _is_cancelled_by_source(command):
                 lost.add((Lost.CANCELLATION, name))
-        return lost
+        return lost - self._accepted
 
     def _listed(self) -> list[dict[str, Any]]:
         pages = [ask(self._stage, "cluster.losses", limit=PAGE).value]
@@ -170,7 +182,7 @@ class OlderDatabase:
         causes = {each.cause for each in self._world.elect().health.findings()}
         lacks_effects = any(what == Lost.EFFECT for what, _ in lost)
         require(("lost-effects" in causes) == lacks_effects, f"health has {causes}, and lost are {sorted(lost)}")
-        if self._database.lost_rows:
+        if self._has_lost_rows:
             require("disagreement" in causes, "health does not report the restored source")
         elif self._is_named:
             require("disagreement" not in causes, "health reports a source whose rows have merely come back")
@@ -188,8 +200,10 @@ class OlderDatabase:
         self._require_refusal()
 
     def _require_refusal(self) -> None:
-        if RECURRING in self._database.lost_rows:
-            is_refused = within(self._world, lambda: self._database.refused().get(RECURRING) == OperationIdReused.code)
+        if self._recurring in self._database.lost_rows:
+            is_refused = within(
+                self._world, lambda: self._database.refused().get(self._recurring) == OperationIdReused.code
+            )
             require(is_refused, "a new row under the id of a lost one is not refused")
 
     # -- the remedy, and more work ----------------------------------------------------------------
@@ -228,11 +242,12 @@ class OlderDatabase:
     def work_on(self) -> None:
         """The rest of the run requires that this work ends, and that the rows which came back leave the table."""
         self._require_refusal()
-        if RECURRING in self._database.lost_rows:
-            self._database.delete(RECURRING)
-            insert(self._stage, RECURRING)
+        if self._recurring in self._database.lost_rows:
+            self._database.delete(self._recurring)
+            insert(self._stage, self._recurring)
             self._require_refusal()
-            self._world.submitted["renamed"] = self._world.submitted[RECURRING]._replace(operation_id="renamed")
-            self._database.rename(RECURRING, "renamed")
-        self._database.has_unnamed_rows = not self._is_named
+            renamed = f"renamed{self._suffix}"
+            self._world.submitted[renamed] = self._world.submitted[self._recurring]._replace(operation_id=renamed)
+            self._database.rename(self._recurring, renamed)
+        self._database.has_unnamed_rows |= not self._is_named
         self._orders(6)

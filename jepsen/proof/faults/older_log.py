@@ -28,7 +28,7 @@ LANES_MAX = 8
 def wrong_disks(stage: Stage, disks: str, due_s: int) -> bool:
     """All nodes run for a while on empty disks, or on older copies of their own. Then the right disks come back."""
     if stage.world.database is not None:
-        stage.finale = partial(_wrong_disks, stage, stage.world.database, disks == "older", due_s)
+        stage.finales.append(partial(_wrong_disks, stage, stage.world.database, disks == "older", due_s))
     return False
 
 

@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.rigs.proof prove|soak``: what ``make prove`` and ``make soak`` run."""
+"""``python -m fencepost.jepsen.rigs.proof prove|soak|stack``: what ``make prove``, ``soak`` and ``stack`` run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def _parser() -> argparse.ArgumentParser:
     prove.add_argument("--trials", type=int, default=TRIALS, help="trials per mutant; 0: none")
     soak = actions.add_parser("soak", help="new seeds until the time is over or it is interrupted")
     soak.add_argument("--minutes", type=float, default=60.0, help="0: until it is interrupted")
-    for action in (prove, soak):
+    stack = actions.add_parser("stack", help="short seeds that stack the faults in which data goes back in time")
+    stack.add_argument("--seeds", type=int, default=SEEDS_MIN)
+    for action in (prove, soak, stack):
         action.add_argument("--workers", type=int, default=2)
         action.add_argument(
             "--first", type=int, default=0, help="the first seed; default: 1, or the current time for a soak"
@@ -31,13 +33,12 @@ def _parser() -> argparse.ArgumentParser:
 
 def main() -> int:
     asked = _parser().parse_args()
-    first = asked.first or (1 if asked.action == "prove" else int(time.time()) * 1000)
+    first = asked.first or (int(time.time()) * 1000 if asked.action == "soak" else 1)
     prover = Prover(processes=asked.workers, first_seed=first, out=lambda line: print(line, flush=True))
-    proved = (
-        prover.prove(seeds=asked.seeds, trials=asked.trials, hours_min=asked.hours)
-        if asked.action == "prove"
-        else prover.soak(asked.minutes)
-    )
+    if asked.action == "prove":
+        proved = prover.prove(seeds=asked.seeds, trials=asked.trials, hours_min=asked.hours)
+    else:
+        proved = prover.soak(asked.minutes) if asked.action == "soak" else prover.stack(asked.seeds)
     if asked.out:
         prover.report.write(Path(asked.out))
     return 0 if proved else 1

@@ -17,6 +17,7 @@ from ...proof.plan import Plan, from_json, to_json
 from ...proof.replay import replay_command, run_plan, shrink
 from ...proof.schedule import DIRECTED, DIRECTED_SEEDS, NO_FOCUS, SHORT, USUAL, Scale, plan_of
 from ...proof.shrink import Failure
+from . import stacked
 from .histories import SEEN_BY, Check
 from .measures import Measured, measure
 from .rare import RARE
@@ -40,10 +41,13 @@ class Task(NamedTuple):
     seed: int
     scale: Scale
     mutant: str = ""
+    is_stacked: bool = False
 
 
 def work(task: Task) -> Measured | Trial:
-    return hunt(task) if task.mutant else measure(*run_plan(plan_of(task.seed, task.scale)))
+    if task.mutant:
+        return hunt(task)
+    return measure(*run_plan(stacked.stacked_plan(task.seed) if task.is_stacked else plan_of(task.seed, task.scale)))
 
 
 def hunt(task: Task) -> Trial:
@@ -131,6 +135,7 @@ class Prover:
         self._first_seed = first_seed
         self._out = out
         self._told_at = self._began
+        self._is_stacked = False
 
     def prove(self, *, seeds: int = SEEDS_MIN, trials: int = TRIALS, hours_min: float | None = None) -> bool:
         """Run the seeds and every mutant, and return whether all passed."""
@@ -163,6 +168,14 @@ class Prover:
                         break
         except KeyboardInterrupt:
             self._out("interrupted")
+        return self._conclude([f"seed {each['seed']} violated {each['about']}" for each in self.report.violations])
+
+    def stack(self, seeds: int) -> bool:
+        """Run seeds with stacked faults, and save the plan of each that fails."""
+        self._is_stacked = True
+        with workers(self._processes) as do:
+            for done in do(Task(self._first_seed + each, stacked.SCALE, is_stacked=True) for each in range(seeds)):
+                self._take(done)
         return self._conclude([f"seed {each['seed']} violated {each['about']}" for each in self.report.violations])
 
     # -- tasks --------------------------------------------------------------------------------------
@@ -203,11 +216,11 @@ class Prover:
         """Print the command line that reproduces the failure. For the first violation, also shrink the plan and print
         the command line for the smaller plan.
         """
-        plan = plan_of(seed)
-        whole = replay_command(plan)
+        plan = stacked.stacked_plan(seed) if self._is_stacked else plan_of(seed)
+        whole = stacked.save(plan) if self._is_stacked else replay_command(plan)
         self._out(f"seed {seed} violated {failure.about}\n  {whole}")
         small = ""
-        if not self.report.violations:
+        if not self.report.violations and not self._is_stacked:
             shrunk = shrink(plan, failure, tries_max=SHRINK_TRIES)
             small = replay_command(shrunk.plan)
             self._out(f"  {small}   (the same with {len(shrunk.plan.faults)} faults, found in {shrunk.tries} runs)")
