@@ -148,6 +148,7 @@ class Liveness:
             return f"rows are still in the table: {rows}"
         for client in self._stage.pipelining:
             if waiting := set(client.submitted).difference(self._stage.properties.ledger.first_index):
+                client.replace_removed_endpoints(self._stage.members())
                 return f"a client's commands are not committed: {sorted(waiting)}"
             if client.hang_up():
                 return "a client is still connected"

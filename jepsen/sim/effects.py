@@ -64,14 +64,18 @@ class ResourceClient:
         self.one_per_lane = spec.one_per_lane
         self.effects = frozenset(spec.effects)
         self._has_ledger = spec.guarantee is Guarantee.FENCED
-        self.under_way = 0
-        """The number of ``execute`` calls in flight."""
+        self.running: list[tuple[int, str]] = []
+        """The start and the first operation id of each ``execute`` call that the node is waiting for."""
         self.closed = False
         self._outside = outside
         self._thread = thread
         self._node = node
         self._boot = boot
         self._chance = chance
+
+    @property
+    def under_way(self) -> int:
+        return len(self.running)
 
     async def open(self) -> None:
         pass
@@ -90,7 +94,7 @@ class ResourceClient:
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         if self.closed:
             raise ResourceUnavailable(f"the client of resource {self.name!r} is closed")
-        self.under_way += 1
+        self.running.append(call := (self._thread.agenda.now_ns, attempts[0].operation_id))
         for hook in tuple(self._outside.hooks.on_effect):
             hook(self._node, self.name, token)
         try:
@@ -106,7 +110,7 @@ class ResourceClient:
             status = AttemptStatus.RETRY if definite else AttemptStatus.UNKNOWN
             return [AttemptOutcome(status, b"", str(error), False)] * len(attempts)
         finally:
-            self.under_way -= 1
+            self.running.remove(call)
 
     async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         found: list[Found] = await self._call("look-up", NO_TOKEN, "", (), successes)

@@ -42,6 +42,8 @@ class Database:
         self.lost_rows: set[str] = set()
         self.lost_cancellations: set[str] = set()
         """The operation ids of the rows and of the cancellations whose insertion a restore has undone."""
+        self.undated_cancellations: set[str] = set()
+        """Those of the cancellations that had already left the table in a restored backup that has no stamp."""
         self.server = 0
         """Incremented to break all connections."""
         self.withdrawn: set[str] = set()
@@ -107,6 +109,9 @@ class Database:
         self.load(backup)
         for row in self._insertions[backup.insertions :]:
             (self.lost_cancellations if row[1:3] == CANCELLATION else self.lost_rows).add(row.operation_id)
+        if not self.serial():
+            earlier = {row.operation_id for row in self._insertions[: backup.insertions] if row[1:3] == CANCELLATION}
+            self.undated_cancellations |= earlier - self.cancellations()
         self.restored = True
         self.lost_serials |= {each for each in self.serials if each > self.serial()}
         self.withdrawn |= rows - self.commands()
@@ -117,6 +122,7 @@ class Database:
         self.keep_ns, self.waited_for = other.keep_ns, other.waited_for
         self.inserted, self.cancelled = set(other.inserted), dict(other.cancelled)
         self.lost_rows, self.lost_cancellations = set(other.lost_rows), set(other.lost_cancellations)
+        self.undated_cancellations = set(other.undated_cancellations)
         self.has_unnamed_rows = other.has_unnamed_rows
 
     def cancellations(self) -> set[str]:

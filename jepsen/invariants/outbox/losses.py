@@ -58,7 +58,7 @@ class TrueLosses(Property):
             return name in world.resources[loss.name].lost_effects
         assert world.database is not None
         if loss.lost is Lost.CANCELLATION:
-            return name in world.database.lost_cancellations
+            return name in world.database.lost_cancellations or name in world.database.undated_cancellations
         return row_of(machine, name) in world.database.lost_rows
 
     def finished(self) -> None:

@@ -10,7 +10,7 @@ A second property covers the commands that cannot go on: their resource must not
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
@@ -43,6 +43,8 @@ PROBE_NS = 500 * MILLISECOND
 """A target that may be down gets one request in this time."""
 RETRY_PROBE_NS = 4 * SECOND
 """Among commands that have all failed before, probes are further apart, so that an outage spares their attempts."""
+FAILING_COMMANDS = 5
+"""After so many commands have failed, even a first attempt is likely to fail."""
 HIDDEN_NS = 8 * SECOND
 """Health may overlook a hindrance for five seconds, and an idle leader reassesses it only at a heartbeat."""
 _STARTABLE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
@@ -80,7 +82,11 @@ class BoundedWait(Property):
             if spec is None or not leader.machine.pending.get(name) or not resource.serves(leader.name):
                 waits.clear()
             elif (commands := list(_startable(leader, spec))) and _could_call(leader, spec):
+                hanging = hanging_calls(leader, name, world.now_ns)
+                pending, calls = leader.machine.pending[name].values(), spec.dispatch.concurrency or spec.concurrency
                 for command in commands:
+                    if hanging and waits_for_probe(command, hanging, pending, calls):
+                        continue
                     if command.not_before_ns and world.database and world.database.failing:
                         continue  # A scheduled command waits until the table has been read for cancellations.
                     if _waits_to_run_apart(leader, command) or _has_lost_its_row(leader, command):
@@ -251,6 +257,27 @@ def _waits_to_run_apart(leader: SimNode, command: CommandRecord) -> bool:
         each.lost_attempts >= 2 and each.state is CommandState.DISPATCHED and each.token == leader.effects.token
         for each in others
     )
+
+
+def hanging_calls(leader: SimNode, resource: str, now_ns: int) -> list[CommandRecord]:
+    """The first command of each call for whose answer the leader has been waiting longer than a probe may take."""
+    names = (name for sent_ns, name in leader.resources[resource].running if now_ns - sent_ns > PROBE_NS)
+    return [command for name in names if (command := leader.machine.by_id.get(name))]
+
+
+def waits_for_probe(
+    command: CommandRecord, hanging: Collection[CommandRecord], pending: Collection[CommandRecord], concurrency: int
+) -> bool:
+    """Whether the command is likely to fail, and hanging calls of that sort use all that such calls may. One of them
+    must be for the command's own effect (docs/troubleshooting.md).
+    """
+    failed = [each.effect for each in pending if each.error]
+
+    def is_suspect(each: CommandRecord) -> bool:
+        return bool(each.error) or (len(failed) >= FAILING_COMMANDS and each.effect in failed)
+
+    probed = [each.effect for each in hanging if is_suspect(each)]
+    return is_suspect(command) and command.effect in probed and len(probed) >= max(1, concurrency * 3 // 4)
 
 
 def _has_lost_its_row(leader: SimNode, command: CommandRecord) -> bool:

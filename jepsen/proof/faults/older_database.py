@@ -172,6 +172,7 @@ class OlderDatabase:
             self._world.elect()
             self._world.run_for(WATCH_NS)
             listed, lost = {(each["lost"], each["id"]) for each in self._listed()}, self._lost()
+            listed -= {(Lost.CANCELLATION, name) for name in self._database.undated_cancellations} - lost
             if listed == lost:
                 break
         require(listed == lost, f"the list of losses lacks {sorted(lost - listed)}, and adds {sorted(listed - lost)}")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +40,7 @@ class PipeliningClient(SimLoop):
         self.unwinds = True
         self.between = stream(world.seed, f"client {name}").randint
         self._engine: Engine | None = None
+        self._configured: list[str] = []
         self.submitted: list[str] = []
         world.at_exit(self.die)
 
@@ -47,7 +48,8 @@ class PipeliningClient(SimLoop):
         """Submit the command, and retry it without a time limit. In a lane, the client may wait for its outcome."""
         if self._engine is None:
             options = ClientOptions(CLUSTER_ID, 1.0, self.clock.monotonic_ns, self, self, SWEEP_S, None)
-            self._engine = Engine([client_address(node) for node in self._world.names], options)
+            self._configured = [client_address(node) for node in self._world.names]
+            self._engine = Engine(self._configured, options)
         self.submitted.append(command.operation_id)
         self.call_soon(self._start, self._engine, command)
 
@@ -56,6 +58,18 @@ class PipeliningClient(SimLoop):
         wait = Wait.DONE if lane and self.between(0, 1) else Wait.COMMITTED
         answer = engine.start(wait, encode(command), command.operation_id, math.inf, lane)
         answer.add_done_callback(asyncio.Future.exception)  # The log shows what became of the command.
+
+    def replace_removed_endpoints(self, members: Collection[str]) -> bool:
+        """Give the client the members' addresses, as its operator has to if it was neither given nor has discovered
+        one of them. Returns whether that was so.
+        """
+        addresses = [client_address(name) for name in members]
+        if self._engine is None or {*self._configured, *(it.address for it in self._engine.endpoints)} & {*addresses}:
+            return False
+        for address in addresses:
+            self._engine.endpoints.at(address)
+        self._configured = addresses
+        return True
 
     def hang_up(self) -> bool:
         """Stop waiting for outcomes, which a blocked lane never gives. Returns whether the client was connected."""

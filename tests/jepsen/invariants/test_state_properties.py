@@ -305,9 +305,9 @@ def test_call_sent_by_deposed_leader_is_found() -> None:
 def test_more_concurrent_calls_than_a_resource_allows_are_found() -> None:
     with scene() as it:
         own, client, token = it.of(BoundedConcurrency), it.leader.node.resources["ledger"], it.call().token
-        client.under_way = client.concurrency
+        client.running += [(0, "running")] * client.concurrency
         own.leaving(it.leader, "ledger", token)
-        client.under_way += 1
+        client.running.append((0, "one more"))
         with it.breaks(BoundedConcurrency, f"{it.leader} has 2 calls in flight at ledger, which takes 1"):
             own.leaving(it.leader, "ledger", token)
 

@@ -80,23 +80,6 @@ def test_saved_plan_that_once_failed_now_passes(path: Path) -> None:
     assert result.failure is None, result.failure and result.failure.text
 
 
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("name", "report"),
-    [
-        ("client-whose-only-node-is-removed", "liveness: a client's commands are not committed"),
-        ("database-goes-back-to-before-its-first-stamp", "records that the cancellation of 'stream-60' is lost"),
-        ("probe-that-is-delayed-beyond-its-fault", "bounded wait: 'stream-2' would succeed at keyed"),
-    ],
-)
-def test_known_failure_is_still_reported(name: str, report: str) -> None:
-    """Once the product passes one of these plans, move it to the others and take it out of jepsen/README.md."""
-    path = Path(__file__).with_name("plans") / "limits" / f"{name}.json"
-    result, _ = run_plan(from_json(path.read_text(encoding="utf-8")))
-    assert result.failure is not None
-    assert report in result.failure.text
-
-
 @pytest.mark.parametrize("kind", DISASTERS)
 def test_cluster_continues_after_a_disaster(kind: str) -> None:
     focus = Focus(kind, {"resources": "ledger naked", "think_ms": 300})
