@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Any, Literal
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from ..base.principal import READ, Principal
 from ..base.replies import Int64
 from ..outbox.state.command_state import CommandState
 from ..raft.reports import Consistency
-from .method import Query, QueryReply, Timed, change, method
+from .method import Empty, Query, QueryReply, Timed, change, method
 
 LISTED_MAX = 1000
 """The most commands that one reply lists."""
@@ -23,7 +23,7 @@ class LostCommand(Struct):
     the command is unfinished and waits for an operator. `row_lost` also appears with a lost effect, which is then not
     executed again unless it is named. `may_have_been_applied` says that an attempt has no known outcome, so that
     even a `committed` command may have taken effect. With `cancel_asked`, a lost effect is executed again only if it
-    is named, too.
+    is named, too. The fields from `payload` on are present if `details` were asked for, and are as in `command.get`.
     """
 
     id: str
@@ -39,6 +39,10 @@ class LostCommand(Struct):
     accepted: bool
     may_have_been_applied: bool
     cancel_asked: bool = False
+    payload: str | UnsetType = UNSET
+    result: Any = UNSET
+    submitted_ns: Int64 | UnsetType = UNSET
+    finished_ns: Int64 | UnsetType | None = UNSET
 
 
 class LossPage(QueryReply):
@@ -52,7 +56,8 @@ class LossPage(QueryReply):
 class ListLosses(Query[LossPage], kw_only=True):
     """List what the source or resource `name` has lost, or what all have.
 
-    `accepted` adds the losses that are accepted, and those whose commands are being executed again.
+    `accepted` adds the losses that are accepted, and those whose commands are being executed again. `details` adds
+    each command's payload, result and times. The list has what is recorded, so call `cluster.check_losses` first.
     """
 
     name: str = ""
@@ -60,6 +65,17 @@ class ListLosses(Query[LossPage], kw_only=True):
     accepted: bool = False
     limit: int = 100
     after: int = 0
+    details: bool = False
+
+
+@method("cluster.check_losses", READ)
+class CheckLosses(Timed[Empty]):
+    """Look for the losses of the source or resource `name`, or of all, in reads that are newer than this request.
+
+    The answer is `BUSY` if a database cannot be read within a few seconds.
+    """
+
+    name: str = ""
 
 
 class DisagreementStatus(Struct):
@@ -77,6 +93,7 @@ class Accepted(Struct):
 
     `unfinished` counts the held commands that now run or are cancelled, and `commands` has the first 1,000 of their
     ids. `too_late` lists those of `commands` that may have been applied before they could be cancelled.
+    `takes_new_rows` lists the sources whose new rows now run although they have the ids of lost ones.
     """
 
     accepted: list[DisagreementStatus]
@@ -84,19 +101,22 @@ class Accepted(Struct):
     unfinished: int = 0
     commands: list[str] = []
     too_late: list[str] = []
+    takes_new_rows: list[str] = []
 
 
 @change("cluster.accept", idempotent=True, while_halted=True)
 class AcceptLoss(Timed[Accepted]):
     """End the log's disagreements with the source or resource `name`, or with all. What was lost stays lost.
 
-    Unfinished commands whose rows are lost run, or with `cancel` are cancelled without follow-ups.
+    Unfinished commands whose rows are lost run, or with `cancel` are cancelled without follow-ups. With
+    `take_new_rows`, a new row with the id of a lost one runs under that id and a suffix such as `~reused-2`.
     """
 
     name: str = ""
     note: str = ""
     by: str = ""
     cancel: bool = False
+    take_new_rows: bool = False
 
     def sent_by(self, principal: Principal) -> None:
         self.by = str(principal)
@@ -118,7 +138,11 @@ class Redone(Struct):
 
 @change("cluster.redo", idempotent=True)
 class RedoEffects(Timed[Redone]):
-    """Execute the commands again whose effects `resource` has lost: those in `ids`, or all that are still wanted."""
+    """Execute the commands again whose effects `resource` has lost: those in `ids`, or all that are still wanted.
+
+    Without `ids`, the answer is `BUSY` as for `cluster.check_losses`. A skipped command is executed later if a redone
+    handler enqueues its row again.
+    """
 
     resource: str
     ids: tuple[str, ...] = ()

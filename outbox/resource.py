@@ -59,7 +59,7 @@ class Attempt(NamedTuple):
 
     @property
     def _redoes(self) -> str:
-        """The :func:`execution_of` the success whose lost effect this attempt replaces; empty if there is none."""
+        """The :func:`execution_of` the run whose lost effect this attempt may replace; empty if there is none."""
         return ""
 
 

@@ -335,9 +335,7 @@ class WiredNode:
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
             rows,
-            RepairCalls(
-                self._records, rows.require_leader, lambda: self.sources.uncompared(), queries.may_have_been_applied
-            ),
+            RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(

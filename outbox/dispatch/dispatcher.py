@@ -31,6 +31,7 @@ from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
+from ..state.redone import redone_execution
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import Doubt, may_have_been_applied, predates_guarantee
 from .authority import Authority
@@ -44,6 +45,7 @@ from .context import EffectsContext, ManagedResource
 from .gathering import Gathering
 from .health import HealthTracker
 from .in_doubt import PASSED
+from .ledger_check import LedgerCheck
 from .policy import OnDead, began_ns, judge
 from .restored_lanes import RestoredLanes
 from .shared_entries import SharedEntries
@@ -69,7 +71,7 @@ class Dispatcher:
     """Takes commands in order, proposes their dispatch, executes them and proposes their outcomes.
 
     Starts suspended. ``on_trouble`` is called when the resource refuses the token or is unreachable.
-    ``may_start`` is asked before each batch.
+    ``ledger`` is asked before each batch.
     """
 
     def __init__(
@@ -79,7 +81,7 @@ class Dispatcher:
         authority: Authority,
         on_trouble: Callable[[BaseException], None],
         on_success: Callable[[], None],
-        may_start: Callable[[], bool],
+        ledger: LedgerCheck,
     ) -> None:
         self._context = context
         self._managed = managed
@@ -91,7 +93,7 @@ class Dispatcher:
         self._authority = authority
         self._on_trouble = on_trouble
         self._on_success = on_success
-        self._may_start = may_start
+        self._ledger = ledger
         self.queue = DispatchQueue(
             resource.effects,
             dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK,
@@ -195,7 +197,7 @@ class Dispatcher:
         others = self._managed.executing - self._executing
         due_ns, concurrency, started = 0, self._concurrency(), list[Batch]()
         while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
-            if not self._authority.valid() or not self._may_start():
+            if not self._authority.valid() or not self._ledger.may_start():
                 break
             limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
             if not limit:
@@ -255,13 +257,15 @@ class Dispatcher:
         machine, term = self._context.machine, self._authority.token.term
         batch, now_ns = Batch(commands, []), self._proposer.latest_time_ns()
         rows: list[Any] = []  # Plain tuples are encoded like named ones, and are faster to make.
+        server, may_be_redone = self._ledger.checked_server, machine.losses.by_number and self._ledger.is_possible
         for each in commands:
             age_ns = 0
             # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
             is_new = not each.attempt and each.term == term and not each.maybe_applied
             if not is_new and (doubt := may_have_been_applied(machine, each, term)):
                 batch.doubts[each.index], age_ns = doubt, self._age_ns(each)
-            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns, now_ns))
+            redoes = redone_execution(machine, each, is_retry=not is_new) if may_be_redone else ""
+            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns, now_ns, server, redoes))
             rows.append((each.index, each.attempt + 1))
         # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
         # before its dispatch entry commits.

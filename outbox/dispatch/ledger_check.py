@@ -4,7 +4,10 @@ A database that goes back in time loses its latest transactions. So a check goes
 ends at a page that the ledger has whole. It runs after each claim and whenever a source has lost its connection. No
 command starts meanwhile, because new records would hide the gap.
 
-Handlers that connect for each call can pass through a failover without any error. While commands succeed, a
+A check first asks which server answers, and goes on only if the sources of that database were compared there. From then
+on, attempts and look-ups name that server, and fail on any other.
+
+A database can also go back on the same server, or have none, and then no call need fail. While commands succeed, a
 sample is therefore looked up once a second: the successes since the previous sample, up to a page, and one of that
 sample. If any is missing, a check runs that goes back at least to the previous sample. It also runs if the ledger was
 late with an answer, and more than a page has succeeded since.
@@ -12,11 +15,12 @@ late with an answer, and more than a page has succeeded since.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from ...base.logs import get_logger
 from ...base.units import SECOND
 from ..capabilities import Success, capabilities
 from ..resource import Found, Resource
@@ -27,10 +31,13 @@ from ..state.listing import latest_finished
 from ..state.loss_table import LossStatus, Lost
 from ..state.losses import NAMED_AT_ONCE
 from ..state.record import CommandRecord
+from ..status import Cause
 from .authority import Authority
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext
 from .proposing import propose
+
+_LOG = get_logger("fencepost.effects")
 
 PAGE = 256
 SAMPLE_NS = SECOND
@@ -71,14 +78,37 @@ class LedgerCheck:
         self._samples_due = 0
         self._is_late = False
         """Whether the latest sample had no answer when the next one was due."""
+        self.server = ""
+        """The server that has answered last. Commands start only after a check on it."""
+        self._earlier_server = ""
+        self.held: Cause | None = None
+        """Why the check cannot go on, and no command starts, on ``server``."""
+        self.held_since_ns = 0
+        self._checked_ns = 0
+        """When the latest check began that has come to its end."""
 
     @property
-    def _is_possible(self) -> bool:
+    def is_possible(self) -> bool:
         return self._context.gate.checks_ledgers and capabilities(self._resource)._has_ledger
 
     @property
+    def checked_server(self) -> str:
+        return self.server if self.server and self.is_possible else ""
+
+    def is_current(self, since_ns: int) -> bool:
+        """Whether the lost effects are known as of this time. If no check is under way for that, one is begun."""
+        if self.is_possible and not self._required and self._checked_ns < since_ns:
+            self.require()
+            self._context.node_loop.wake()
+        return not self.is_due
+
+    def why_apart(self) -> Cause | None:
+        """The reason for the hold, if it is that the address of the ledger's sources leads to another server."""
+        return self.held if self._has_lost_address() else None
+
+    @property
     def is_due(self) -> bool:
-        return self._required and self._is_possible
+        return self._required and self.is_possible
 
     @property
     def is_failing(self) -> bool:
@@ -95,7 +125,7 @@ class LedgerCheck:
 
     def may_start(self) -> bool:
         """Asked when a command is ready. A failed check is reported as an outage only if it holds up a command."""
-        if not (self._blocking or self._answered_ns) or not self._is_possible:
+        if not (self._blocking or self._answered_ns) or not self.is_possible:
             return True
         if error := self._error:
             self._error, self._is_reported = None, True
@@ -105,7 +135,7 @@ class LedgerCheck:
     def pump(self, now_ns: int) -> int:
         """Call while the resource is active. Returns the cluster time at which to call again, or 0."""
         wanted = self._required or self._samples_due or (self._sample and now_ns >= self._next_ns + IDLE_SAMPLE_NS)
-        if wanted and now_ns >= self._next_ns and self._steps is None and self._is_possible:
+        if wanted and now_ns >= self._next_ns and self._steps is None and self.is_possible:
             self._next_ns = now_ns + SAMPLE_NS
             self._steps = self._check() if self._required else self._take_sample()
             self._continue(self._steps)
@@ -131,6 +161,10 @@ class LedgerCheck:
 
     def _take_sample(self) -> _Steps[None]:
         self._samples_due = max(self._samples_due - 1, 0)
+        # The previous look-up may have failed because another server has answered.
+        if self._is_late and self.server and (yield from self._find_server(self._earlier_server)) != self.server:
+            self.require()
+            return
         newest: list[CommandRecord] = []
         since_ns = min((each.finished_ns for each in self._sample), default=0)
         for page in self._successes():
@@ -150,6 +184,9 @@ class LedgerCheck:
 
     def _check(self) -> _Steps[None]:
         back_to_ns = min((each.finished_ns for each in self._sample), default=TIME_NS_MAX)
+        began_ns = self._context.node_loop.cluster_time_ns()
+        if not (yield from self._may_use_server()):
+            return
         yield from self._end_returned()
         sample, unproven = list[CommandRecord](), list[CommandRecord]()
         whole, is_first, has_lost = 0, True, False
@@ -166,8 +203,31 @@ class LedgerCheck:
             yield from self._record(LossStatus.OPEN, lost)
             if whole >= PAGE and page and page[-1].finished_ns < back_to_ns:
                 break
-        self._sample = sample
+        self._sample, self._checked_ns = sample, began_ns
         self._required = self._blocking = self._is_late = False
+
+    def _may_use_server(self) -> _Steps[bool]:
+        gate, name, now_ns = self._context.gate, self._resource.name, self._context.node_loop.cluster_time_ns()
+        server = yield from self._find_server(self.server if self._has_lost_address() else self._earlier_server)
+        if server != self.server:
+            self._earlier_server, self.held, self.held_since_ns = self.server, None, now_ns
+        was_held, self.server = self.held, server
+        self.held = gate.ledger_answered(name, server, self.held_since_ns) if server else None
+        if self.held:
+            self._blocking, self._error, self._is_reported = True, None, False
+        if self.held and not was_held:
+            self.held_since_ns = now_ns
+        if self.held and self.held != was_held:
+            _LOG.warning("commands_held", resource=name, reason=self.held.message, next_step=self.held.remedy)
+        return not self.held
+
+    def _has_lost_address(self) -> bool:
+        gate = self._context.gate
+        return bool(self.server) and gate.has_lost_address(self._resource.name, self.server, self.held_since_ns)
+
+    def _find_server(self, left: str) -> _Steps[str]:
+        server: str = yield self._asking(partial(capabilities(self._resource)._find_server, left))
+        return server
 
     def _end_returned(self) -> _Steps[None]:
         """End the losses whose effects are back, because the right database is."""
@@ -212,12 +272,15 @@ class LedgerCheck:
 
     def _look_up(self, commands: list[CommandRecord], *, probe: bool = False) -> _Steps[list[Found]]:
         successes = [Success(each.operation_id, each.lane, _incarnation(each), each.lane_position) for each in commands]
+        look_up = partial(capabilities(self._resource)._look_up_successes, successes, self.server)
+        return (yield self._asking(look_up) if commands or probe else self._next_turn) or []
 
-        async def ask() -> list[Found]:
+    def _asking(self, question: Callable[[], Awaitable[Any]]) -> Callable[[Callable[..., None]], object]:
+        async def ask() -> Any:
             async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
-                return await capabilities(self._resource)._look_up_successes(successes)
+                return await question()
 
-        return (yield partial(self._context.runtime.run, ask) if commands or probe else self._next_turn) or []
+        return partial(self._context.runtime.run, ask)
 
     def _record(self, status: LossStatus, commands: list[CommandRecord]) -> _Steps[None]:
         for first in range(0, len(commands), NAMED_AT_ONCE):

@@ -71,7 +71,7 @@ class ResourceSession:
         self.resource = managed.resource
         self.ledger_check = check = LedgerCheck(context, self.resource, authority, self._trouble)
         self.ledger_check.require()
-        self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded, check.may_start)
+        self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded, check)
         self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self._inactive_since: int | None = None
@@ -243,6 +243,8 @@ class ResourceSession:
             overdue_call=self.resource._overdue_call() if isinstance(self.resource, Capabilities) else "",
             unread_source=context.gate.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
+            held=self.ledger_check.held,
+            held_ns=now_ns - self.ledger_check.held_since_ns,
             restored_lane=self.dispatcher.restored.waiting_since(now_ns - LATELY_NS)
             if self.dispatcher.restored
             else "",
@@ -281,6 +283,8 @@ class ResourceSession:
         name, breakers = f"resource {self.name!r}", self.dispatcher.breakers
         ready_ns = self._ready_at_ns(command, now_ns)
         until = in_words(ready_ns - now_ns)
+        if held := self.ledger_check.held:
+            return f"{name} is held: {held.message}; {held.remedy}"
         if self.dispatcher.restored and self.dispatcher.restored.is_waiting(command.lane):
             return f"{name} is being asked how far lane {command.lane!r} had got before the restore"
         if ahead := self.dispatcher.queue.behind(command):

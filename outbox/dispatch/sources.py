@@ -40,6 +40,14 @@ class SourceGate:
         """Whether each source has been read, has failed or has timed out since this time. If not, request the reads."""
         return True
 
+    def ledger_answered(self, name: str, server: str, since_ns: int) -> Cause | None:
+        """Why no command may start on the server that the ledger has reached since this time; else record it."""
+        return None
+
+    def has_lost_address(self, name: str, server: str, since_ns: int) -> bool:
+        """Whether the address of the resource's database has led to another server than this one since this time."""
+        return False
+
     def prunable(self, below: int) -> int:
         """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""
         return below
@@ -56,6 +64,14 @@ class SourceGate:
     ) -> None:
         """A resource has refused this leader's claim. Calls one of the two functions, unless the cluster halts."""
         step_down()
+
+
+class LedgerProgress(Protocol):
+    """``LedgerCheck`` documents the methods."""
+
+    def why_apart(self) -> Cause | None: ...
+
+    def is_current(self, since_ns: int) -> bool: ...
 
 
 class Leadership(Protocol):
@@ -77,6 +93,8 @@ class Leadership(Protocol):
     def check_ledgers(self) -> None: ...
 
     def is_checking_ledger(self, resource: str) -> bool: ...
+
+    def ledger_check(self, resource: str) -> LedgerProgress | None: ...
 
 
 class Dispatching(Protocol):

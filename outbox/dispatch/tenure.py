@@ -36,6 +36,7 @@ from .calls.timeouts import ASK_TIMEOUT_S
 from .context import EffectsContext
 from .deadlines import Deadlines
 from .follow_ups import UPGRADE, FollowUps
+from .ledger_check import LedgerCheck
 from .proposing import propose
 from .resource_session import ResourceSession
 from .scans import Scan, Scans
@@ -170,6 +171,9 @@ class Tenure:
 
     def is_checking_ledger(self, resource: str) -> bool:
         return resource in self._sessions and self._sessions[resource].ledger_check.is_due
+
+    def ledger_check(self, resource: str) -> LedgerCheck | None:
+        return self._sessions[resource].ledger_check if resource in self._sessions else None
 
     def mark_unrecorded(self, commands: list[CommandRecord]) -> None:
         """Record that an earlier incarnation may have executed these commands, which were not in the backup."""

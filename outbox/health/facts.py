@@ -67,6 +67,9 @@ class DispatchFacts:
     unread_source: str
     """A source that has to be read for cancellations before a due command may start."""
     undefined_effect: str
+    held: Cause | None = None
+    """Why no command starts on the server that the resource's ledger reaches, and for how long that has been so."""
+    held_ns: int = 0
     restored_lane: str = ""
     """A lane that has been waiting for the queries that follow a restore."""
     withheld: CommandRecord | None = None

@@ -17,7 +17,7 @@ from ...base.settings import format_duration
 from ...base.units import SECOND
 from ...base.values import suggested
 from ..state.follow_ups import origin_of
-from ..state.loss_table import EFFECT_LOST
+from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
 from ..status import WARNING_SHARE, Finding, Severity
 from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
@@ -190,6 +190,9 @@ def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
     tolerated = calls.attempts * (DEGRADED_SHARE if calls.was_ok else DEGRADED_SHARE / 2)
     if seen.unreachable:
         yield found(Severity.FAILING, "unavailable")
+    elif seen.held:  # Its last calls were made before, on another server.
+        if seen.held_ns > INACTIVE_NS:
+            yield Finding("resource", name, Severity.DEGRADED, "held", *seen.held)
     elif (seen.due and seen.target_down) or calls.rejections_in_a_row >= REJECTIONS_IN_A_ROW:
         yield found(Severity.FAILING, "errors")
     elif seen.breaker_holds or calls.transient_failures > tolerated or (seen.due and calls.last_call_failed):
@@ -261,6 +264,8 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
 
 
 def _row_remedy(error: str) -> str:
+    if ROW_WAS_LOST in error:
+        return error.partition(f"{ROW_WAS_LOST}; ")[2] or REFUSED_REMEDY
     return _REDO_REMEDY if error.startswith(f"{EFFECT_LOST}:") else REFUSED_REMEDY
 
 

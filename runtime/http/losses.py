@@ -23,6 +23,7 @@ class LossQuery(ReadQuery, frozen=True):
     name: Annotated[str, Meta(description="Only what this source or resource has lost.")] = ""
     lost: Literal["", "row", "cancellation", "effect"] = ""
     accepted: Annotated[bool, Meta(description="Also list the losses that were accepted.")] = False
+    details: Annotated[bool, Meta(description="Add each command's payload, result and times.")] = False
     limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 100
     cursor: Cursor | None = None
 

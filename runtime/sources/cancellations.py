@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -40,6 +41,7 @@ from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.level import LevelTooLow
 from ...raft.node.loop import RaftLoop
+from .agreement.reused_ids import successors_in_use
 from .table import Row
 
 _LOG = get_logger("fencepost.sources")
@@ -59,8 +61,10 @@ class Cancellations:
         machine: OutboxMachine,
         service: ClientService,
         no_repeat: Callable[[Row], object],
+        takes_new_rows: Callable[[], bool],
     ) -> None:
         self._no_repeat = no_repeat
+        self._takes_new_rows = takes_new_rows
         self._source = source
         self._tenure = tenure
         self._loop = loop
@@ -82,6 +86,7 @@ class Cancellations:
 
         ``is_complete`` says that the table has no others. It may have lost some that were delivered earlier.
         """
+        notes = self._with_successors(notes)
         for name in self.notes.keys() - notes.keys() if is_complete else ():
             del self.notes[name]
         self.notes.update(notes)
@@ -92,13 +97,18 @@ class Cancellations:
 
     async def repeat(self, notes: Mapping[str, str]) -> None:
         """Cancel commands of a restored log. Unlike :meth:`deliver`, this does not affect rows that come later."""
-        self.notes.update(notes)
+        self.notes.update(notes := self._with_successors(notes))
         try:
             await self._cancel(list(notes))
             await self._cancel_archived(list(notes))
         finally:
             for name in notes:
                 self.notes.pop(name, None)
+
+    def _with_successors(self, notes: Mapping[str, str]) -> Mapping[str, str]:
+        """The application knows a renamed row only by its original id."""
+        successors = partial(successors_in_use, self._machine, takes_new_rows=self._takes_new_rows())
+        return {each: note for name, note in notes.items() for each in (name, *successors(name))}
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         """Called before any of these entries' commands can start."""
@@ -139,8 +149,8 @@ class Cancellations:
             if self._service.is_archived(name):
                 await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
             if self._service.knows(name):
-                # If the database has lost the command with this id, its cancellation can only mean this row. Any other
-                # command with a known id is left for the relay to refuse.
+                # A row that cannot be taken for a repeat goes with the cancellation of its id. Any other command with a
+                # known id is left for the relay to refuse.
                 is_settled = name in self.notes if self._no_repeat(row) else not self._service.refusal(command)
                 if is_settled:
                     done.append(row)

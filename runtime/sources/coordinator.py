@@ -23,6 +23,7 @@ from ...raft.core.entry import Entry
 from ...raft.core.events import RoleChange
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from .agreement.events import new_rows_key
 from .agreement.exchange import Exchange
 from .agreement.gate import AgreementGate
 from .agreement.store import CounterpartStore
@@ -31,6 +32,7 @@ from .health import SourceHealth
 from .kept import KeptRows
 from .relay import Relay, RelayProgress
 from .restoration import Restoration
+from .reused_rows import ReusedRows
 from .submitter import BatchSubmitter
 from .table import Owner, Table, qualified
 
@@ -48,7 +50,7 @@ class Source(NamedTuple):
 
 
 class SourceCoordinator(LoopObserver):
-    """Starts and stops the relays.
+    """Starts and stops the relays. It implements ``Relays``, which documents those methods.
 
     Relays have their own thread, because effect handlers may block the node's loop or the effects loop.
     """
@@ -64,7 +66,7 @@ class SourceCoordinator(LoopObserver):
         records: CounterpartStore,
     ) -> None:
         self.records = records
-        self._gate = AgreementGate(records, self._were_read_since)
+        self._gate = AgreementGate(records, self)
         effects.set_gate(self._gate)
         service.halt, service.may_halt = self._gate.halt, self._gate.may_halt
         self.sources: dict[str, Source] = {}
@@ -141,6 +143,8 @@ class SourceCoordinator(LoopObserver):
         cleared_ns, late = TIME_NS_MAX, ""
         for name, each in self._cancellations.items():
             read_ns = each.read_ns  # The relay's thread may change it meanwhile.
+            if self.sources[name].wait_for_cancellations:
+                cleared_ns = min(cleared_ns, self._address_cleared_ns(self.relay(name), tenure))
             # The wait counts from the source's failure, so that a long outage delays no command that comes due later.
             failing = self.relay(name).progress.state == "unavailable" and not self.sources[name].wait_for_cancellations
             if each.awaited_since is None and (failing or tenure.has_come_due(read_ns)):
@@ -154,7 +158,16 @@ class SourceCoordinator(LoopObserver):
             self._loop.wake()
         self._gate.cleared_ns, self._gate.late_source = cleared_ns, late
 
-    def _were_read_since(self, time_ns: int) -> bool:
+    def _address_cleared_ns(self, relay: Relay, tenure: Leadership) -> int:
+        """A cancellation may be on a server that has taken the address, while the old one is still being read."""
+        address = relay.address
+        cleared_ns = address.unmoved_ns(relay.exchange.server)
+        if address.on_answer is None and tenure.has_come_due(cleared_ns):
+            address.on_answer = partial(self._loop.event_loop.call_soon_threadsafe, self._loop.wake)
+            self.runtime.run(relay.refresh, _ended)
+        return cleared_ns
+
+    def were_read_since(self, time_ns: int) -> bool:
         waiting = [
             relay
             for name, (relay, _) in self._running.items()
@@ -164,8 +177,29 @@ class SourceCoordinator(LoopObserver):
             self.runtime.run(relay.wake, _ended)
         return not waiting and len(self._running) == len(self.sources)
 
-    def uncompared(self) -> list[str]:
-        return [name for name in self.sources if name not in self._running or not self.relay(name).exchange.is_compared]
+    def servers(self) -> dict[str, str]:
+        compared = {name: relay.exchange.server for name, (relay, _) in self._running.items()}
+        return dict.fromkeys(self.sources, "") | compared
+
+    def is_current(self, name: str, since_ns: int) -> bool:
+        if name not in self._running:
+            return False
+        relay, exchange = self.relay(name), self.relay(name).exchange
+        is_read = exchange.is_compared and self._cancellations[name].read_ns >= since_ns
+        return is_read and relay.address.unmoved_ns(exchange.server) >= since_ns
+
+    def is_unavailable(self, name: str) -> bool:
+        return name in self._running and self.relay(name).progress.state == "unavailable"
+
+    def refresh(self, name: str) -> None:
+        if name in self._running:
+            self.runtime.run(self.relay(name).refresh, _ended)
+
+    def were_drained_since(self, time_ns: int) -> bool:
+        waiting = [relay for relay, _ in self._running.values() if relay.progress.drained_ns < time_ns]
+        for relay in waiting:
+            self.runtime.run(relay.wake, _ended)
+        return not waiting
 
     def stopped(self) -> None:
         for name in list(self._running):
@@ -195,13 +229,16 @@ class SourceCoordinator(LoopObserver):
             self._service, now_ns, lambda: tenure.authority.valid() and not self._gate.halt(), no_repeat
         )
         if name not in self._cancellations:
-            self._cancellations[name] = Cancellations(name, *parts, no_repeat)
+            self._cancellations[name] = Cancellations(
+                name, *parts, no_repeat, lambda: new_rows_key(name) in records.applied
+            )
         cancellations, kept = self._cancellations[name], None
         if name in self._gate.unread:
             self._restoration = self._restoration or Restoration(tenure, self._loop, self._machine, self._gate)
             kept = KeptRows(name, self._restoration, self._loop, self._service, cancellations)
         exchange = Exchange(name, source.keep_ns, records, tenure, self._gate, kept)
-        relay = Relay(name, source.connect, owner, self._known_effects, submitter, cancellations, exchange, loop)
+        helpers = submitter, cancellations, exchange, ReusedRows(records, tenure)
+        relay = Relay(name, source.connect, owner, self._known_effects, *helpers, loop)
         self._running[name] = relay, SourceHealth(name, relay.progress, now_ns(), exchange)
         self.runtime.run(relay.run, _ended)
 

@@ -7,6 +7,7 @@ run. So a default id is derived from the handler's command, and a redone handler
 from __future__ import annotations
 
 import hashlib
+import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -18,7 +19,11 @@ from ...outbox.resource import Attempt, execution_of
 from ...outbox.state.codec import Command, with_metadata
 
 REDONE = "fencepost-redone"
-"""The key that marks a redone handler's row, in its metadata. The relay removes it."""
+"""The key that marks a redone handler's row, in its metadata, which the relay removes.
+
+Its value is the log index at which the handler's first execution stood in its lane.
+"""
+_MARK = re.compile(rf'"{REDONE}": ?"(\d{{1,19}})"')
 _TAG = "-8fe7-a90"
 """The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
 
@@ -45,7 +50,7 @@ class HandlerRows:
     def marked(self, command: Command) -> Command:
         if self._attempt._redoes:
             with suppress(CommandInvalid):  # Without room for the mark, the row is treated like the application's.
-                check_metadata(metadata := {**command.metadata, REDONE: ""})
+                check_metadata(metadata := {**command.metadata, REDONE: self._attempt._redoes.partition(":")[0]})
                 return with_metadata(command, metadata)
         return command
 
@@ -61,6 +66,11 @@ def lent_to_handler(driver: object, cluster_id: str, attempt: Attempt) -> Iterat
 
 def rows_on(driver: object) -> HandlerRows | None:
     return _lent.get(id(driver))
+
+
+def redone_index(metadata: str | None) -> int:
+    """The value of the mark in a row's metadata, or 0."""
+    return int(found[1]) if metadata and (found := _MARK.search(str(metadata))) else 0
 
 
 def is_derived(operation_id: str) -> bool:

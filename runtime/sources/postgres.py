@@ -23,6 +23,7 @@ from ...base.errors import ConfigurationError
 from ...resources.common.errors import unavailable
 from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
+from ...resources.postgres.server import SERVER
 from .postgres_connection import SourceConnection
 from .postgres_schema import (
     ENDINGS_MIGRATION,
@@ -118,8 +119,6 @@ _BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, l
 _FITS = f"total - octet_length(payload) < {BATCH_BYTES}"
 _ROWS_OF = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE
     ORDER BY id LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS}"""
-_STARTED = "date_part('epoch', pg_postmaster_start_time())"
-"""Tells the server that was compared from its successor, even if a pooler has hidden the failover."""
 _FINGERPRINT = f"{_FILES} + extract(epoch FROM pg_postmaster_start_time())::bigint"
 """Changes when the table or a partition is replaced, and when the server restarts."""
 
@@ -153,7 +152,7 @@ WITH state AS MATERIALIZED (
 ), batch AS ({_BATCH} WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS})
 SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE start) < {_LAST},
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
-    (SELECT (to_json(s.*) ->> 'serial')::bigint FROM fencepost_source s WHERE id = 1 AND {_STARTED} = $7),
+    (SELECT (to_json(s.*) ->> 'serial')::bigint FROM fencepost_source s WHERE id = 1 AND {SERVER} = $7),
     {_IS_MIGRATED}, {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
     array_agg(({_ROW}))
@@ -169,7 +168,7 @@ _DELETE = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids),
 _IS_OWNER = "id = 1 AND (cluster, incarnation, term) = ($1::text, $2::bigint, $3::bigint)"
 # The claim is locked first, so that no row is deleted without its stamp if another leader claims the table meanwhile.
 _DELETE_AND_STAMP = f"""WITH locked AS MATERIALIZED (SELECT {_LOCK_UNCHANGED} AS ids
-        WHERE (SELECT true FROM fencepost_source WHERE {_IS_OWNER} AND serial >= $6 AND {_STARTED} = $11 FOR UPDATE)),
+        WHERE (SELECT true FROM fencepost_source WHERE {_IS_OWNER} AND serial >= $6 AND {SERVER} = $11 FOR UPDATE)),
     deleted AS (DELETE FROM fencepost_outbox WHERE id = ANY((TABLE locked)::bigint[]) RETURNING {{}}), {{}}
     stamped AS (UPDATE fencepost_source SET history = $7, history_incarnation = $8,
         serial = greatest(serial, $9::bigint), unfinished = $10, taken = taken + (SELECT count(*) FROM deleted)
@@ -202,6 +201,8 @@ _PRUNE = f"""WITH pruned AS (DELETE FROM fencepost_kept WHERE serial <= (SELECT 
     RETURNING 1) SELECT count(*) >= {PRUNED_AT_ONCE} FROM pruned"""
 _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::bigint[], id::bigint)]
     WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id, {_BLOCKER_HASH}"""
+_RENAME = f"""UPDATE fencepost_outbox SET operation_id = ($6::text[])[array_position($4::bigint[], id::bigint)],
+    error = ($7::text[])[array_position($4::bigint[], id::bigint)] WHERE id = ANY({_LOCK_UNCHANGED}) RETURNING id"""
 _RETRY_REFUSED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(ARRAY(
     SELECT id FROM fencepost_outbox WHERE {RETRIED} AND resource || chr(10) || effect IN {_NAMES}
     LIMIT 50000 FOR UPDATE SKIP LOCKED)) RETURNING 1"""
@@ -245,7 +246,7 @@ class PostgresTable:
         self._quiet_reads = _IDLE_AFTER_READS
         """The number of consecutive reads that found no new row at all."""
         self._migrated = self._has_endings = False
-        self._started = 0.0
+        self.server = ""
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
         self._cancellations_since: Sequence[Any] = (None, 0)
@@ -257,6 +258,15 @@ class PostgresTable:
 
     async def owner(self) -> Owner | None:
         return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)
+
+    async def addressed_server(self) -> str:
+        await self._connection.close()
+        [(server,)] = await self._connection.fetch(f"SELECT {SERVER}")
+        return str(server)
+
+    def reconnect(self) -> None:
+        self._connection.drop()
+        self.wake()
 
     async def clear(self, table: str) -> None:
         await self._connection.fetch(f"DELETE FROM {table}")
@@ -279,7 +289,7 @@ class PostgresTable:
                 state = await self._state(session, "FOR UPDATE")
                 if compared not in (None, state):
                     raise TableChanged
-                self._migrated, self._started = await session.fetchrow(f"SELECT {_IS_MIGRATED}, {_STARTED}")
+                self._migrated, self.server = await session.fetchrow(f"SELECT {_IS_MIGRATED}, {SERVER}")
                 await session.execute(SEIZE if compared and compared.owner else CLAIM, *owner)
                 self.stamp, compared = state.stamp, state._replace(owner=owner)
                 self._has_endings = state.can_keep_endings
@@ -292,7 +302,7 @@ class PostgresTable:
         self._notified.clear()
         read = _read(await self._connection.text_format(), self._migrated)
         [result] = await self._connection.fetch(
-            read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id, self._started
+            read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id, self.server
         )
         self._snapshot, self._fingerprint, written, owner, serial, migrated, *doubts, more, found = result
         # The table's columns have changed. Read again, or rows could be executed before their ``not_before`` time.
@@ -353,9 +363,7 @@ class PostgresTable:
             return await self._connection.fetch(sql, *self._owner, ids, versions, *more)
 
         if stamp and self.stamp:
-            if not (
-                found := await change(_KEEP if keep else _STAMP, done, self.stamp.serial, *stamp[:4], self._started)
-            ):
+            if not (found := await change(_KEEP if keep else _STAMP, done, self.stamp.serial, *stamp[:4], self.server)):
                 raise TableChanged
             [(deleted, locked, *stored)] = found
             self.stamp = Stamp(*stored)
@@ -369,6 +377,10 @@ class PostgresTable:
         marked = await change(_MARK, [row for row, _ in refused], [error for _, error in refused]) if refused else []
         self._fingerprint += sum(blocker for _, blocker in marked)
         return {*deleted, *(row_id for row_id, _ in marked)}
+
+    async def rename(self, rows: Sequence[tuple[Row, str, str | None]]) -> set[int]:
+        columns = zip(*((row.id, row.version, name, error) for row, name, error in rows), strict=True)
+        return {row_id for (row_id,) in await self._connection.fetch(_RENAME, *self._owner, *map(list, columns))}
 
     async def offer(self, row_ids: Collection[int]) -> None:
         found = await self._connection.fetch(_OFFER, *self._owner, json.dumps(list(row_ids)))

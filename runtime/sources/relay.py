@@ -16,9 +16,11 @@ from typing import Any, TypeVar
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
+from .address_watch import AddressWatch
 from .agreement.exchange import Exchange
 from .cancellations import Cancellations
 from .pace import Pace
+from .reused_rows import ReusedRows
 from .rows import command_of, marked, notes_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
@@ -61,6 +63,8 @@ class RelayProgress:
     """When the running count began, or 0."""
     relayed_ns: dict[str, int] = field(default_factory=dict)
     """When a row was last taken, by resource."""
+    drained_ns: int = 0
+    """The relay has dealt with the rows that were ready at this time."""
 
 
 class Relay:
@@ -73,6 +77,7 @@ class Relay:
         submitter: BatchSubmitter,
         cancellations: Cancellations,
         exchange: Exchange,
+        reused: ReusedRows,
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
         """``effects`` has the :func:`~.table.qualified` name of each effect that this node defines."""
@@ -80,6 +85,8 @@ class Relay:
         self._name = name
         self._connect = connect
         self._table, self._survey_table = connect(), connect()
+        self.address = AddressWatch(name, self._table, self._survey_table, connect, submitter.now_ns)
+        self._reused = reused
         self._owner = owner
         self._effects = effects
         self._submitter = submitter
@@ -117,7 +124,12 @@ class Relay:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_using(self._table, self._run))
             tasks.create_task(_using(self._survey_table, self._survey))
+            tasks.create_task(self._watch_address())
             await asyncio.wrap_future(self.stop)
+
+    async def _watch_address(self) -> None:
+        while not self.stop.cancelled():
+            await self.address.watch(lambda: self._cancellations.read_ns, self.exchange.interrupted)
 
     async def _run(self) -> None:
         while not self.stop.cancelled():
@@ -133,13 +145,18 @@ class Relay:
                 await asyncio.sleep(RETRY_S)
 
     async def _relay(self) -> None:
+        if self._table.server:
+            self._cancellations.read_ns = 0  # The next server may have cancellations that the last one lacked.
         await self.exchange.begin(self._table, self._owner, self._effects)
         self._rewind()
         self._search_all = True
         window, time = self._submitter.window, asyncio.get_running_loop().time
         empty_reads, resumed_at = 0, time()
         while not self.stop.cancelled():
+            read_ns = self._submitter.now_ns()
             found, more, advanced = await self.step()
+            if not more:
+                self.progress.drained_ns = read_ns
             if self._cancellations.unswept and time() >= self._sweep_at:
                 await self.sweep()
             await self.exchange.tend(self._table)
@@ -187,8 +204,10 @@ class Relay:
         if lanes := {row.lane for row in fresh if row.lane and row.resource in skipped.deferred}:
             first = await self._table.first_ids(lanes, [*(row.id for row in rows), *dict(self._undeleted)])
             fresh = [row for row in fresh if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
+        if (others := await self._without_reused(fresh)) is None:
+            return len(rows), True, False
         receipt = self.exchange.receipts(self._table)
-        batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in fresh]
+        batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in others]
         if offered := [row.id for row, each in batch if isinstance(each, Submission)]:
             await self.exchange.offer(self._table, [*offered, *dict(self._undeleted)])
         while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
@@ -219,6 +238,21 @@ class Relay:
         now_ns, committed = self._submitter.now_ns(), {row.id for row in outcome.committed}
         taken = (each.command for row, each in batch if row.id in committed and isinstance(each, Submission))
         return len(rows), more, any(command.not_before_ns <= now_ns for command in taken)
+
+    async def _without_reused(self, rows: list[Row]) -> list[Row] | None:
+        """The rows that are to be submitted. Returns None if some have got new ids, and so must be read again."""
+        repeats, renamed = await self._reused.sort(rows)
+        if not (repeats or renamed):
+            return rows
+        self._undeleted.update(row[:2] for row in repeats)
+        if renamed and await self._table.rename([(row, name, None) for row, name in renamed.items()]):
+            self._rewind()
+            return None
+        # These rows are locked. Their lanes wait for the next pass.
+        self._stranded |= bool(renamed)
+        self._unmarked |= (lanes := {qualified(row.resource, row.lane) for row in renamed if row.lane})
+        left_out = {*repeats, *renamed}
+        return [row for row in rows if row not in left_out and qualified(row.resource, row.lane) not in lanes]
 
     async def _deliver(self, rows: list[Row], more: bool, read_ns: int) -> None:
         """Deliver every cancellation that had committed when ``rows`` were read, before any of them is submitted."""
@@ -257,6 +291,7 @@ class Relay:
                 # An invalid row gets no record, but it has to go: a repair would make it run.
                 if row not in commands and row.operation_id in cancellations.notes:
                     done.append(row)
+            finished -= await self._rename_cancelled(commands)
             entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
             finished -= waiting | await self._delete(done + entered)
         finished = await self._on_node(cancellations.honoured, finished)
@@ -264,6 +299,22 @@ class Relay:
         await self._on_node(cancellations.swept, finished)
         self._sweep_at = time() + max(self._sweeps.rest_s, 0 if len(finished) == len(names) else SURVEY_S)
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
+
+    async def _rename_cancelled(self, commands: dict[Row, Command]) -> set[str]:
+        """Take out the new rows that have the ids of lost ones. Returns the ids of those that could not be renamed.
+
+        Each becomes its own cancellation, so that a later sweep gives it a record and a follow-up under its new id.
+        """
+        notes = self._cancellations.notes.copy()
+        _, renamed = await self._reused.sort([row for row in commands if row.operation_id in notes], notes)
+        if not renamed:
+            return set()
+        self._search_all = True  # Also after a failure, which may have left the marks.
+        done = await self._table.rename([(row, name, marked(notes[row.operation_id])) for row, name in renamed.items()])
+        self._stranded = True
+        for row in renamed:
+            del commands[row]
+        return {row.operation_id for row in renamed if row.id not in done}
 
     async def _delete(self, rows: list[Row]) -> set[str]:
         """Returns the operation ids of the rows that could not be deleted."""
@@ -296,6 +347,11 @@ class Relay:
     async def wake(self) -> None:
         self._table.wake()
 
+    async def refresh(self) -> None:
+        """Ask which server has the address, and read the table, both at once."""
+        self.address.wake()
+        self._table.wake()
+
     def _decode(self, row: Row, receipt: bytes = b"") -> Submission | FencepostError:
         try:
             command = command_of(row)
@@ -322,7 +378,8 @@ class Relay:
             )
             now_ns = self.progress.counting_since_ns = self._submitter.now_ns()
             try:
-                survey = await self._survey_table.survey(skipped, now_ns)
+                async with self.address.surveying:
+                    survey = await self._survey_table.survey(skipped, now_ns)
                 self.progress.count_failures = 0
             except Exception as error:  # No failure of a source may stop this task.
                 self.progress.count_error = _text_of(error, self._name)
@@ -332,7 +389,8 @@ class Relay:
             if survey and time() >= search_at:
                 search_at = time() + UNREAD_SEARCH_S
                 with suppress(Exception):  # A fault of somebody else's table says nothing about this source.
-                    self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
+                    async with self.address.surveying:
+                        self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True
             pace.begin()

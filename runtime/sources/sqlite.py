@@ -137,6 +137,7 @@ _CANCELLATIONS = f"SELECT id, operation_id, error FROM fencepost_outbox WHERE id
 _ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
 _CREATED_BY_ID = f"""SELECT id, operation_id, {_CREATED} FROM fencepost_outbox
     WHERE id IN (SELECT value FROM json_each(?))"""
+_LISTED = "WHERE id IN (SELECT value FROM json_each(?))"
 _READ_REFUSED = read_refused("{}")
 _FIRST_IDS = """SELECT resource || char(10) || lane, min(id) FROM fencepost_outbox
     WHERE lane IN (SELECT value FROM json_each(?)) AND id NOT IN (SELECT value FROM json_each(?)) GROUP BY 1"""
@@ -184,6 +185,7 @@ class SqliteTable:
     """A :class:`~.table.Table`, with a thread of its own."""
 
     batch_rows = BATCH_ROWS
+    server = ""
 
     def __init__(self, name: str, path: Path, *, poll_s: float) -> None:
         self._name = name
@@ -232,6 +234,12 @@ class SqliteTable:
     async def owner(self) -> Owner | None:
         found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)
         return Owner(*found) if found else None
+
+    async def addressed_server(self) -> str:
+        return self.server
+
+    def reconnect(self) -> None:
+        """A file has no address that could move."""
 
     async def clear(self, table: str) -> None:
         await self._transact(lambda each: each.execute(f"DELETE FROM {table}").close(), write=True)
@@ -325,24 +333,36 @@ class SqliteTable:
         self, done: Sequence[Row], refused: Sequence[tuple[Row, str]], stamp: Stamp | None = None, *, keep: bool = False
     ) -> set[int]:
         def work(database: sqlite3.Connection) -> tuple[set[int], Stamp | None]:
-            self._owner.check(database.execute(READ_OWNER).fetchone())
-            versions = {row.id: row.version for row in (*done, *(row for row, _ in refused))}
-            listed = "WHERE id IN (SELECT value FROM json_each(?))"
-            now = database.execute(f"{self._select} FROM fencepost_outbox {listed}", (json.dumps(list(versions)),))
-            unchanged = {found[0] for found in now if hash(found) == versions[found[0]]}
+            unchanged = self._unchanged(database, [*done, *(row for row, _ in refused)])
             deleted = [row.id for row in done if row.id in unchanged]
             if stamp:
                 self._check(database)
                 database.execute(_STAMP, (*stamp[:4], len(deleted)))
                 if keep:
-                    database.execute(f"{_KEEP} {listed}", (stamp.serial, json.dumps(deleted)))
-            database.execute(f"DELETE FROM fencepost_outbox {listed}", (json.dumps(deleted),))
+                    database.execute(f"{_KEEP} {_LISTED}", (stamp.serial, json.dumps(deleted)))
+            database.execute(f"DELETE FROM fencepost_outbox {_LISTED}", (json.dumps(deleted),))
             marks = [(error, row.id) for row, error in refused if row.id in unchanged]
             database.executemany("UPDATE fencepost_outbox SET error = ? WHERE id = ?", marks)
             return unchanged, _state(database).stamp if stamp else self.stamp
 
         settled, self.stamp = await self._unless_busy(work) or (set(), self.stamp)
         return settled
+
+    async def rename(self, rows: Sequence[tuple[Row, str, str | None]]) -> set[int]:
+        def work(database: sqlite3.Connection) -> set[int]:
+            unchanged = self._unchanged(database, [row for row, *_ in rows])
+            changes = [(name, error, row.id) for row, name, error in rows if row.id in unchanged]
+            database.executemany("UPDATE fencepost_outbox SET operation_id = ?, error = ? WHERE id = ?", changes)
+            return unchanged
+
+        return await self._unless_busy(work) or set()
+
+    def _unchanged(self, database: sqlite3.Connection, rows: Sequence[Row]) -> set[int]:
+        """Check the claim, and return the ids of the rows that are still as they were read."""
+        self._owner.check(database.execute(READ_OWNER).fetchone())
+        versions = {row.id: row.version for row in rows}
+        now = database.execute(f"{self._select} FROM fencepost_outbox {_LISTED}", (json.dumps(list(versions)),))
+        return {found[0] for found in now if hash(found) == versions[found[0]]}
 
     async def _unless_busy(self, work: Callable[[sqlite3.Connection], T]) -> T | None:
         """Returns None, with nothing changed, if another writer holds the database lock."""

@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, 
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ...base.backoff import backoff
-from ...base.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
+from ...base.errors import ConfigurationError, NotFound, OperationIdReused, StaleLeader, WrongCluster
 from ...base.metadata import BYTES_MAX
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
-from ...outbox.state.loss_table import EFFECT_LOST
+from ...outbox.state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 
 T = TypeVar("T")
 
@@ -40,7 +40,8 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
 """``SQLITE_ADDED`` and ``POSTGRES_ADDED`` are queries that list which of ``ADDED_COLUMNS`` the table has."""
 
-RETRIED = f"(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%')"
+RETRIED = f"""(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%'
+    OR error LIKE '{OperationIdReused.code}:% {ROW_WAS_LOST}%')"""
 """The refusals whose cause lies in the cluster and not in the row. Each claim clears them."""
 CANCELLATION = ("", "cancel")
 """The resource and the effect of a row that cancels a command.
@@ -288,6 +289,14 @@ class Table(Protocol):
     poll_s: float
     stamp: Stamp | None
     """The stored stamp, as of the latest :meth:`claim` or :meth:`settle`."""
+    server: str
+    """The server of the latest :meth:`claim`, if the database has one. A read on another raises ``TableChanged``."""
+
+    async def addressed_server(self) -> str:
+        """The server that a new connection reaches."""
+
+    def reconnect(self) -> None:
+        """Give the connection up, which fails a call that is running on it. Another task may call this."""
 
     async def create(self, schema: str = "") -> Location:
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
@@ -337,6 +346,9 @@ class Table(Protocol):
 
         The transaction that deletes also stores ``stamp``, and with ``keep`` copies the rows to ``fencepost_kept``.
         """
+
+    async def rename(self, rows: Sequence[tuple[Row, str, str | None]]) -> set[int]:
+        """Give each row a new operation id and error, unless it is locked or has changed. Returns the affected ids."""
 
     async def offer(self, row_ids: Collection[int]) -> None:
         """Store ``SourceState.offered``."""

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Literal
 
 import click
 
-from ....api.losses import LISTED_MAX, AcceptLoss, ListLosses, LostCommand, RedoEffects
+from ....api.losses import LISTED_MAX, AcceptLoss, CheckLosses, ListLosses, LostCommand, RedoEffects
 from ....api.method import to_wire
 from ....api.status import GetStatus
+from ....base.errors import Busy, NotFound
 from ....base.levels import RECEIPTS_LEVEL
 from ....base.values import suggested
 from ....raft.core.level import LevelTooLow
@@ -20,19 +22,23 @@ from ..completers import resource_names
 
 TABLE_ROWS = 100
 """The default length of a table. The other formats are complete by default, because programs act on them."""
+_DETAILS = ("payload", "result", "submitted_ns", "finished_ns")
 
 _note_option = click.option("--note", default="", help="The reason, for the log and the audit.")
 
 
 @subcommand(
-    examples=("fencepost cluster losses", "fencepost cluster losses ledger --lost effect -o json"),
+    examples=("fencepost cluster losses --details", "fencepost cluster losses ledger --lost effect -o json"),
     short_help="List the commands whose rows or effects a database has lost.",
     help="List the commands whose rows, cancellations or effects the source or resource NAME has lost, or those of "
-    "all. A held command does not start until you run 'cluster accept'. 'cluster redo' repairs lost effects.",
+    "all. A held command does not start until you run 'cluster accept'. 'cluster redo' repairs lost effects. The "
+    "leader reads the databases first, and answers BUSY if it cannot.",
 )
 @click.argument("name", default="", metavar="[NAME]")
 @click.option("--lost", type=click.Choice(["row", "cancellation", "effect"]), help="Only this kind of loss.")
 @click.option("--accepted", is_flag=True, help="Also list the losses that were accepted or are being redone.")
+@click.option("--details", is_flag=True, help="Also show each command's payload, result and time.")
+@click.option("--recorded", is_flag=True, help="List what is recorded so far, without reading the databases.")
 @click.option(
     "-n", "--limit", type=click.IntRange(1), help=f"At most this many. Default: {TABLE_ROWS} in a table, otherwise all."
 )
@@ -42,18 +48,31 @@ def losses(
     name: str,
     lost: Literal["row", "cancellation", "effect"] | None,
     accepted: bool,
+    details: bool,
+    recorded: bool,
     limit: int | None,
     after: int,
 ) -> None:
     render = session.render
-    query = ListLosses(name=name, lost=lost or "", accepted=accepted, after=after)
+    query = ListLosses(name=name, lost=lost or "", accepted=accepted, after=after, details=details)
+    if not (recorded or after):
+        _check(session, name)
     limit = limit or (TABLE_ROWS if render.format == "table" else None)
     found, following = session.run(lambda client: _read_pages(client, query, limit))
     footer = [f"more: --after {following}"] if following else []
     body = {"items": found, "next_after": following}
-    render.show("LossList", body, _columns(render), rows="items", footer=footer)
+    render.show("LossList", body, _columns(render, details), rows="items", footer=footer)
     if footer and render.format in ("tsv", "jsonl"):  # These formats have no footer.
         render.notice(footer[0])
+
+
+def _check(session: Session, name: str) -> None:
+    try:
+        with suppress(NotFound):  # An older leader lacks the method, and the list reports an unknown name too.
+            session.ask(CheckLosses(name))
+    except Busy as error:
+        recorded = suggested("cluster losses", name, "--recorded") if name else "fencepost cluster losses --recorded"
+        raise Busy(error.message, next_step=f"{error.next_step}; for a list that may be short:  {recorded}") from error
 
 
 async def _read_pages(client: Client, query: ListLosses, limit: int | None) -> tuple[list[LostCommand], int | None]:
@@ -69,10 +88,11 @@ async def _read_pages(client: Client, query: ListLosses, limit: int | None) -> t
     return found, query.after
 
 
-def _columns(render: Renderer) -> Columns:
+def _columns(render: Renderer, details: bool) -> Columns:
     if render.format == "tsv":
-        return LostCommand.__struct_fields__
-    return ("id", "lost", "from=name", "resource", "effect", "lane", "state", Column("note", _note))
+        return [each for each in LostCommand.__struct_fields__ if details or each not in _DETAILS]
+    more = ("submitted=submitted_ns", "payload", "result") if details else ()
+    return ("id", "lost", "from=name", "resource", "effect", "lane", "state", Column("note", _note), *more)
 
 
 def _note(row: LostCommand) -> str:
@@ -92,7 +112,8 @@ def _note(row: LostCommand) -> str:
     short_help="Execute the commands again whose effects a resource has lost.",
     help="Execute the commands again that had succeeded, and whose effects RESOURCE has lost. Each keeps its id and "
     "goes to the end of its lane. Unless you give its ID, a command is skipped if its row is lost too, if it was "
-    "to be cancelled, or if it is a follow-up that a newer one replaces.",
+    "to be cancelled, or if it is a follow-up that a newer one replaces. If a redone handler enqueues a lost row "
+    "again, the lost effects of that row's command are redone as well.",
 )
 @click.argument("resource", shell_complete=resource_names)
 @click.argument("ids", nargs=-1, metavar="[ID]...")
@@ -111,7 +132,7 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
 
 @subcommand(
     examples=(
-        "fencepost cluster accept ledger --cancel --note 'the lost orders were refunded'",
+        "fencepost cluster accept ledger --cancel --take-new-rows --note 'the lost orders were refunded'",
         "fencepost cluster accept",
     ),
     short_help="Accept that the log or a database has lost data.",
@@ -123,8 +144,14 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
 )
 @click.argument("name", default="", metavar="[NAME]")
 @click.option("--cancel", is_flag=True, help="Cancel the unfinished commands whose rows are lost, without follow-ups.")
+@click.option(
+    "--take-new-rows",
+    is_flag=True,
+    help="Run the rows that have the id of a lost row as new work, under that id and a suffix such as ~reused-2. A "
+    "cancellation of the original id reaches them.",
+)
 @_note_option
-def accept(session: Session, name: str, cancel: bool, note: str) -> None:
+def accept(session: Session, name: str, cancel: bool, take_new_rows: bool, note: str) -> None:
     # An older leader would ignore "cancel" and run the commands. The cluster's level rules such a leader out, even if
     # leadership moves between the two requests.
     if cancel and session.ask(GetStatus()).feature_level < RECEIPTS_LEVEL:
@@ -132,12 +159,13 @@ def accept(session: Session, name: str, cancel: bool, note: str) -> None:
             f"--cancel needs feature level {RECEIPTS_LEVEL}, below which the cluster cannot name its lost rows",
             next_step="cancel the commands with 'fencepost command cancel ID', then accept without --cancel",
         )
-    body = session.ask(AcceptLoss(name, note, cancel=cancel))
+    body = session.ask(AcceptLoss(name, note, cancel=cancel, take_new_rows=take_new_rows))
     lines = [f"accepted: {each.message}" for each in body.accepted]
     lines += [f"accepted: source {each!r} is no longer defined" for each in body.forgotten]
     lines += [f"not tried again, but may have been applied: {each}" for each in body.too_late]
     others = [each for each in body.commands if each not in body.too_late]
     lines += _id_lines("cancelled" if cancel else "runs", others, body.unfinished - len(body.too_late))
+    lines += [f"new rows of source {each!r} now run if they have the id of a lost row" for each in body.takes_new_rows]
     session.render.show_text("ClusterAccept", to_wire(body), lines or ["there is nothing to accept"])
 
 

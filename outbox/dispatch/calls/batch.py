@@ -78,7 +78,9 @@ class Batch:
         }
 
 
-def attempt_of(command: CommandRecord, number: int, age_ns: int = 0, now_ns: int = 0) -> Attempt:
+def attempt_of(
+    command: CommandRecord, number: int, age_ns: int = 0, now_ns: int = 0, server: str = "", redoes: str = ""
+) -> Attempt:
     """Given the time ``now_ns``, the attempt carries its command's deadline."""
     fields = (
         command.operation_id,
@@ -91,9 +93,11 @@ def attempt_of(command: CommandRecord, number: int, age_ns: int = 0, now_ns: int
         number,
         age_ns,
     )
-    if command.deadline_ns and now_ns:
-        return AttemptWithMetadata.of(fields, command.metadata, time.monotonic() + (command.deadline_ns - now_ns) / 1e9)
-    return AttemptWithMetadata.of(fields, command.metadata) if command.metadata else new_tuple(Attempt, fields)
+    start_by = time.monotonic() + (command.deadline_ns - now_ns) / 1e9 if command.deadline_ns and now_ns else math.inf
+    if server or redoes or command.metadata or start_by < math.inf:
+        return AttemptWithMetadata.of(fields, command.metadata, start_by, server, redoes)
+    attempt: Attempt = new_tuple(Attempt, fields)
+    return attempt
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:

@@ -26,6 +26,16 @@ def resource_key(name: str) -> str:
     return f"resource {name}"
 
 
+def server_key(resource: str) -> str:
+    """The record of the server on which a resource's ledger was last checked. See ``servers``."""
+    return f"server {resource}"
+
+
+def new_rows_key(source: str) -> str:
+    """The record of the operator's word that rows may reuse the ids of the losses up to the stamp ``issued``."""
+    return f"new-rows {source}"
+
+
 class LogState(Struct, frozen=True):
     """The log's side of every decision."""
 
@@ -97,6 +107,26 @@ class KnownRowRead(Struct, frozen=True):
     command: CommandRecord
 
 
+class ReusedIdRead(Struct, frozen=True):
+    """A row has the id of this command, and either the command's row is lost or a redone handler has enqueued it."""
+
+    command: CommandRecord
+    has_same_content: bool
+    redone_index: int
+    """If a handler that was executed again has enqueued the row, the log index of its first execution; else 0."""
+    is_cancelled: bool
+    """Whether the source has a cancellation of that id."""
+
+
+class LedgerAnswered(Struct, frozen=True):
+    name: str
+    server: str
+    sources: Mapping[str, str]
+    """By source, the server on which this leader has last compared it; empty if it has not, or there is none."""
+    confirmed: Collection[str]
+    """The sources whose addresses have still led there since the ledger has reached its server."""
+
+
 class StampWanted(Struct, frozen=True):
     """The commands of ``rows`` rows are committed, and the table has the stamp ``stored``."""
 
@@ -148,6 +178,9 @@ class CommandDue(Struct, frozen=True):
 class OperatorAccepts(Struct, frozen=True):
     name: str
     """A source or a resource; empty for all."""
+    takes_new_rows: bool = False
+    is_apart: bool = False
+    """Whether ``name`` is a resource that is held because its sources are on another server."""
 
 
 Event = (
@@ -156,6 +189,8 @@ Event = (
     | RowsChecked
     | LossesReviewed
     | KnownRowRead
+    | ReusedIdRead
+    | LedgerAnswered
     | StampWanted
     | StampStored
     | ClaimRefused
@@ -178,6 +213,8 @@ class Why(Enum):
     ID_OF_LOST_ROW = auto()
     ID_MAY_BE_REUSED = auto()
     EFFECT_LOST = auto()
+    SERVER_UNCOMPARED = auto()
+    SERVERS_DIFFER = auto()
 
 
 class Refuse(Struct, frozen=True):
@@ -233,4 +270,14 @@ class StepDown(Struct, frozen=True):
     """Let elections raise the term beyond the fence's."""
 
 
-Action = Refuse | Store | Losses | Claim | ReadKeptRows | CheckRows | RenewStamp | UseStamp | StepDown
+class Rename(Struct, frozen=True):
+    """The row asks for other work than the command. Give it this id, and read it again."""
+
+    operation_id: str
+
+
+class Repeat(Struct, frozen=True):
+    """Delete the row, because the command stands for it."""
+
+
+Action = Refuse | Store | Losses | Claim | ReadKeptRows | CheckRows | RenewStamp | UseStamp | StepDown | Rename | Repeat

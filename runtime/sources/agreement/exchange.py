@@ -68,6 +68,8 @@ class Exchange:
         self._node_loop = asyncio.get_running_loop()
         self.is_compared = False
         """Whether the table was compared with the log, and has not failed or changed since."""
+        self.server = ""
+        """The server on which the table was last compared."""
         self.tried_ns = 0
         """When the latest comparison began that has succeeded or failed."""
         self._serial = 0
@@ -112,7 +114,10 @@ class Exchange:
         except Exception:
             self._node_loop.call_soon_threadsafe(self._compared, started_ns, False)
             raise
+        before, self.server = self.server, table.server
         self._kept, self.is_compared = None, True
+        if self.server != before:  # A ledger may be waiting for this, or may still be on the old server.
+            self._node_loop.call_soon_threadsafe(self._tenure.check_ledgers)
         self._node_loop.call_soon_threadsafe(self._compared, started_ns, True)
         # The relay could otherwise delete a cancellation whose command is among the kept rows of another source.
         while self._gate.unread:  # noqa: ASYNC110 - only after a restore

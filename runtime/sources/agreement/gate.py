@@ -17,12 +17,14 @@ from ....outbox.status import Cause
 from ..table import Row
 from .cluster_ids import is_disposable
 from .events import (
+    Action,
     ClaimAccepted,
     ClaimRefused,
     CommandDue,
     DispatchWanted,
     Event,
     KnownRowRead,
+    LedgerAnswered,
     LogState,
     Refuse,
     StepDown,
@@ -30,6 +32,7 @@ from .events import (
     resource_key,
     source_key,
 )
+from .relays import Relays
 from .step import is_behind, is_overtaken, refusal, step
 from .store import LEVEL_POLL_S, CounterpartStore
 
@@ -40,11 +43,11 @@ FIRST_ANSWER_S = 2
 class AgreementGate(SourceGate):
     """Only the first leader after a start of all nodes waits for the comparison. A running log cannot go back."""
 
-    def __init__(self, records: CounterpartStore, were_read_since: Callable[[int], bool]) -> None:
+    def __init__(self, records: CounterpartStore, relays: Relays) -> None:
         self._records = records
         self._loop = records.loop
         self._machine = records.machine
-        self._were_read_since = were_read_since
+        self._relays = relays
         self._compares = not is_disposable(records.directory.cluster_id)
         self._token: FencingToken | None = None
         self.first_term = 0
@@ -142,7 +145,28 @@ class AgreementGate(SourceGate):
         return "; ".join(self._ask(CommandDue(command), self._log) or ()) if self._has_findings else ""
 
     def were_read_since(self, time_ns: int) -> bool:
-        return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._were_read_since(time_ns)
+        return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._relays.were_read_since(
+            time_ns
+        )
+
+    def ledger_answered(self, name: str, server: str, since_ns: int) -> Cause | None:
+        records, actions = self._records, self._on_server(name, server, since_ns)
+        if isinstance(refused := actions[0], Refuse):
+            self._relays.refresh(refused.key.partition(" ")[2])
+            return records.messages().held_ledger(name, refused)
+        if tenure := records.effects.acting:
+            records.write(tenure, actions)
+        return None
+
+    def has_lost_address(self, name: str, server: str, since_ns: int) -> bool:
+        return (
+            isinstance(first := self._on_server(name, server, since_ns)[0], Refuse) and first.why is Why.SERVERS_DIFFER
+        )
+
+    def _on_server(self, name: str, server: str, since_ns: int) -> list[Action]:
+        sources = self._relays.servers()
+        confirmed = [each for each in sources if self._relays.is_current(each, since_ns)]
+        return step(self._records.state(), LedgerAnswered(name, server, sources, confirmed))
 
     def prunable(self, below: int) -> int:
         for name in self._keeping:

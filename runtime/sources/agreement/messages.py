@@ -10,14 +10,16 @@ from pathlib import Path
 from ....api.losses import DisagreementStatus
 from ....base.values import suggested
 from ....outbox.dispatch.sources import MOMENTARY
-from ....outbox.state.loss_table import Lost
+from ....outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
 from ....outbox.status import Cause
 from ....raft.node.apply.counterparts import Disagreement, Loss, Other
 from ..table import Stamp
 from .cluster_ids import DEV_CLUSTER
 from .events import LogState, Refuse, Why
+from .reused_ids import successor_of
 from .step import is_behind, is_overtaken, needs_new_incarnation
 
+_TAKE = "--take-new-rows"
 _NEW_ID = "give this row a new id, or delete it if it is the same work and that command's effect exists or is to come"
 
 
@@ -80,20 +82,41 @@ class Messages:
             case Why.ROW_LOST:
                 return Cause(f"source {name!r} has lost the transaction that it comes from", _choice(name))
             case Why.ID_OF_LOST_ROW:
-                return Cause(
-                    f"{operation} belongs to a command whose row the database has lost",
-                    _NEW_ID,
-                )
+                return Cause(f"{operation} {ROW_WAS_LOST}", self._new_row_remedy(name, refuse.operation_id))
             case Why.ID_MAY_BE_REUSED:
                 return Cause(
                     f"{operation} was used before the database was restored",
                     _NEW_ID,
+                )
+            case Why.SERVER_UNCOMPARED:
+                return Cause(
+                    f"its commands wait until source {name!r} is compared on the server that now has their database",
+                    "make that source available, or remove it",
+                )
+            case Why.SERVERS_DIFFER:
+                return Cause(
+                    f"its commands wait, because it reaches another server than source {name!r}, whose database it had",
+                    "point both to the primary, and restart a process or pooler that keeps its old connections",
                 )
             case Why.EFFECT_LOST:
                 return Cause(
                     f"{operation} has succeeded, but resource {name!r} has lost its effect",
                     f"leave this row, and run:  {suggested('cluster redo', name)}",
                 )
+
+    def _new_row_remedy(self, source: str, operation_id: str) -> str:
+        if not successor_of(operation_id):
+            return _NEW_ID
+        if self.log.losses.status(Lost.ROW, operation_id) is LossStatus.OPEN:
+            return f"leave this row, repair the losses of source {source!r}, and accept them with {_TAKE}"
+        take = suggested("cluster accept", source, _TAKE)
+        return f"delete this row if it asks for the same work; to run such rows as new work:  {take}"
+
+    def held_ledger(self, resource: str, refuse: Refuse) -> Cause:
+        message, remedy = self.refusal(refuse)
+        if refuse.why is Why.SERVERS_DIFFER:
+            remedy += f"; if they are apart on purpose, run:  {suggested('cluster accept', resource)}"
+        return Cause(message, remedy)
 
     def refused_start(self, refuse: Refuse) -> Cause:
         if (found := refuse.disagreement) is None:
@@ -173,7 +196,7 @@ class Messages:
             )
         steps.append("otherwise move its sequences past the lost values")
         if lost:
-            steps.append("list what is lost:  fencepost cluster losses")
+            steps.append("list what is lost:  fencepost cluster losses --details")
             steps += [f"execute lost effects again:  {suggested('cluster redo', each)}" for each in self.lost_effects()]
         if cancellations:
             steps.append("the cancelled commands stay cancelled, so enqueue those that you need under new ids")
@@ -185,7 +208,7 @@ class Messages:
 
 
 def _choice(name: str) -> str:
-    cancel, run = suggested("cluster accept", name, "--cancel"), suggested("cluster accept", name)
+    cancel, run = suggested("cluster accept", name, f"--cancel {_TAKE}"), suggested("cluster accept", name, _TAKE)
     return f"cancel the unfinished commands:  {cancel}; or run them:  {run}"
 
 

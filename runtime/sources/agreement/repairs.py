@@ -2,18 +2,22 @@
 
 A repair may concern more commands than one entry can name. Each of its entries leaves a valid state, so the operator
 can simply repeat a repair that was interrupted.
+
+A redone handler may enqueue rows again that were lost with its effect. Their commands are then no longer lost, and
+their own lost effects can be redone. So a redo goes on after its reply, and an acceptance waits for its end.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Generator, Iterator
-from typing import Any, TypeVar
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Generator, Iterator
+from typing import TypeVar
 
 from ....api.losses import (
     LISTED_MAX,
     Accepted,
     AcceptLoss,
+    CheckLosses,
     DisagreementStatus,
     ListLosses,
     LossPage,
@@ -21,30 +25,39 @@ from ....api.losses import (
     RedoEffects,
     Redone,
 )
-from ....api.method import serves
+from ....api.method import Empty, serves
 from ....base.errors import Busy, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
 from ....base.replies import Reply
-from ....base.values import suggested
+from ....base.units import SECOND
+from ....base.values import json_or_text, suggested
 from ....outbox.dispatch.proposing import propose
 from ....outbox.dispatch.sources import Leadership
 from ....outbox.state.codec import Abandon, Losses, OutboxEntry, Redo, check_note
 from ....outbox.state.command_state import CommandState
-from ....outbox.state.follow_ups import find_command, has_newer_ending, origin_of
+from ....outbox.state.follow_ups import find_command, follow_ups_of, has_newer_ending, origin_of
 from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
-from ....outbox.state.record import TERMINAL, CommandRecord
+from ....outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ....outbox.state.transitions import TRANSITIONS, Trigger
 from ....raft.node.calls import PendingCall, unknown
 from .events import OperatorAccepts, Refuse, Store
-from .step import step
+from .relays import Relays
+from .step import sources_with_lost_rows, step
 from .store import CounterpartStore
 
 T = TypeVar("T")
-_Repair = Generator[list[OutboxEntry], None, T]
-"""Yields the entries to commit before it goes on, and returns the reply."""
+_Repair = Generator[list[OutboxEntry] | None, None, T]
+"""Yields the entries to commit before it goes on, or None for a pause."""
 
 EXAMINED_MAX = 10_000
+DETAILS_BYTES_MAX = 1 << 20
+"""A page ends once its payloads and results reach this size, so that it fits in a frame."""
+READ_S = 5
+"""How long a request waits for the databases to be read."""
+REDO_PATIENCE_S = 10
+"""How long a redo waits for its next command to end, and then for the rows that its commands have enqueued."""
+PAUSE_S = 0.02
 
 
 class RepairCalls:
@@ -52,14 +65,15 @@ class RepairCalls:
         self,
         records: CounterpartStore,
         require_leader: Callable[[], None],
-        uncompared: Callable[[], list[str]],
+        relays: Callable[[], Relays],
         may_have_been_applied: Callable[[CommandRecord], bool],
     ) -> None:
-        """``uncompared`` lists the sources that may have lost rows which are not recorded yet."""
         self._records = records
         self._machine = records.machine
         self._require_leader = require_leader
-        self._uncompared = uncompared
+        self._relays = relays
+        self._redoing: list[Leadership] = []
+        """The term of each redo that is under way."""
         self._may_have_been_applied = may_have_been_applied
 
     @serves(ListLosses)
@@ -69,11 +83,20 @@ class RepairCalls:
         losses, last = next(table.pages(EXAMINED_MAX, request.after), ([], 0))
         losses = [each for each in losses if request.name in ("", each.name) and request.lost in ("", each.lost)]
         losses = [each for each in losses if request.accepted or each.status is LossStatus.OPEN]
-        last = losses[limit - 1].number if len(losses) > limit else last
-        return LossPage(list(map(self._listed, losses[:limit])), last if last + 1 < table.next_number else 0)
+        listed, size = list[LostCommand](), 0
+        for loss in losses:
+            if len(listed) == limit or size >= DETAILS_BYTES_MAX:
+                last = losses[len(listed) - 1].number
+                break
+            listed.append(each := self._listed(loss, command := self._command(loss)))
+            if request.details:
+                each.payload, each.result = command.payload.decode("utf-8", "replace"), json_or_text(command.result)
+                each.submitted_ns, each.finished_ns = command.submitted_ns, command.finished_ns or None
+                size += len(command.payload) + len(command.result)
+        return LossPage(listed, last if last + 1 < table.next_number else 0)
 
-    def _listed(self, loss: CommandLoss) -> LostCommand:
-        command, row = self._command(loss), self._machine.losses.status(Lost.ROW, loss.operation_id)
+    def _listed(self, loss: CommandLoss, command: CommandRecord) -> LostCommand:
+        row = self._machine.losses.status(Lost.ROW, loss.operation_id)
         return LostCommand(
             id=loss.operation_id,
             lost=loss.lost.value,
@@ -90,35 +113,82 @@ class RepairCalls:
             cancel_asked=bool(command.cancel_ns),
         )
 
+    @serves(CheckLosses)
+    def check(self, request: CheckLosses, reply: Reply[Empty]) -> None:
+        tenure, call = self._tenure(request.name, ""), PendingCall(self._records.loop, reply, request.limit_s, _overdue)
+        self._when_read(tenure, call, request.name, "retry once it is available", lambda: call.answer(Empty()))
+
+    def _when_read(
+        self, tenure: Leadership, call: PendingCall, name: str, remedy: str, then: Callable[[], None]
+    ) -> None:
+        """Call ``then`` once new reads have shown what ``name`` has lost. A lost effect may have lost its row too."""
+        records, relays, since_ns = self._records, self._relays(), self._records.effects.now_ns()
+        resources = [each for each in records.effects.resources if name in ("", each)]
+        sources = [each for each in records.defined if resources or name in ("", each)]
+        for source in sources:
+            relays.refresh(source)
+
+        def poll() -> None:
+            if tenure.authority.revoked:
+                raise NotLeader("this node no longer leads")
+            unread = [each for each in sources if each in records.defined and not relays.is_current(each, since_ns)]
+            checks = ((each, tenure.ledger_check(each)) for each in resources)
+            unread += [each for each, check in checks if check and not check.is_current(since_ns)]
+            if not unread:
+                then()
+            elif relays.is_unavailable(unread[0]) or records.effects.now_ns() >= since_ns + READ_S * SECOND:
+                why = f"the leader has yet to find out what {unread[0]!r} has lost; nothing was changed"
+                raise Busy(why, next_step=remedy)
+            else:
+                call.later(PAUSE_S, poll)
+
+        call.contained(poll)()
+
     @serves(AcceptLoss)
     def accept(self, request: AcceptLoss, reply: Reply[Accepted]) -> None:
-        records, tenure, name = self._records, self._tenure(request.name, request.note), request.name
+        began = False
+        call = PendingCall(self._records.loop, reply, request.limit_s, lambda: _unfinished() if began else _overdue())
+
+        def poll() -> None:
+            nonlocal began
+            tenure = self._tenure(request.name, request.note)
+            began = tenure not in self._redoing
+            self._begin_accept(request, tenure, call) if began else call.later(PAUSE_S, poll)
+
+        call.contained(poll)()
+
+    def _begin_accept(self, request: AcceptLoss, tenure: Leadership, call: PendingCall) -> None:
+        records, name = self._records, request.name
         messages = records.messages(log := records.state())
-        actions = step(log, OperatorAccepts(name))
+        apart = self._why_apart(tenure, name)
+        actions = step(log, OperatorAccepts(name, request.take_new_rows, is_apart=bool(apart)))
         if actions and isinstance(actions[0], Refuse):
             message, remedy = messages.refusal(actions[0])
             raise WrongState(f"nothing was accepted, because this needs a new incarnation: {message}", next_step=remedy)
         effects = (
             DisagreementStatus("resource", each, *cause, False) for each, cause in messages.lost_effects().items()
         )
-        accepted = [each for each in (*messages.disagreements(), *effects) if name in ("", each.name)]
+        accepted = [each for each in (*messages.disagreements(), *effects, *apart) if name in ("", each.name)]
         body = Accepted(accepted, [each for each in log.vanished if name in ("", each)])
+        body.takes_new_rows = sources_with_lost_rows(log, name) if request.take_new_rows else []
         if accepted:
             records.levels.require("accepting a loss", RECEIPTS_LEVEL if request.cancel else STAMPS_LEVEL)
         # These entries also record who has accepted the losses, and why.
         stores = {(key := f"{each.subject} {each.name}"): Store(key, log.record(key), True) for each in accepted}
         stores |= {each.key: each for each in actions if isinstance(each, Store)}
-        call, repair = (
-            PendingCall(records.loop, reply, request.limit_s, _unfinished),
-            self._accept(request, tenure, body),
-        )
+        repair = self._accept(request, tenure, call, body)
 
         def stored(applied: bool) -> None:
             self._continue(tenure, call, repair) if applied else call.fail(_unfinished())
 
         records.write(tenure, list(stores.values()), call.contained(stored), by=request.by, note=request.note)
 
-    def _accept(self, request: AcceptLoss, tenure: Leadership, body: Accepted) -> _Repair[Accepted]:
+    def _why_apart(self, tenure: Leadership, name: str) -> list[DisagreementStatus]:
+        """The hold of a resource that reaches another server than its sources. Only naming the resource accepts it."""
+        cause = check.why_apart() if (check := tenure.ledger_check(name)) else None
+        return [DisagreementStatus("resource", name, *cause, False)] if cause else []
+
+    def _accept(self, request: AcceptLoss, tenure: Leadership, call: PendingCall, body: Accepted) -> _Repair[None]:
         table = self._machine.losses
         for losses in self._open(request.name):
             accepted, abandoned = defaultdict[tuple[Lost, str], list[str]](list), defaultdict[str, list[str]](list)
@@ -142,7 +212,8 @@ class RepairCalls:
             ]
             if request.cancel:
                 body.too_late += filter(self._may_have_taken_effect, body.commands[first:])
-        return body
+        self._records.repairs += 1
+        call.answer(body)
 
     def _may_have_taken_effect(self, name: str) -> bool:
         if (command := find_command(self._machine, name)) is None:
@@ -160,18 +231,55 @@ class RepairCalls:
             if name not in known or known[name].name != resource:
                 why = f"resource {resource!r} is not known to lack the effect of {name!r}; nothing was changed"
                 raise WrongState(why, next_step=suggested("cluster losses", resource))
-        unexamined = [*self._uncompared(), *filter(tenure.is_checking_ledger, [resource])]
-        if unexamined and not request.ids:
-            why = f"the leader has yet to find out what {unexamined[0]!r} has lost; nothing was changed"
-            raise Busy(why, next_step="retry once it is available, or name the commands")
-        self._continue(
-            tenure, PendingCall(self._records.loop, reply, request.limit_s, _unfinished), self._redo(request)
-        )
+        began = False
+        call = PendingCall(self._records.loop, reply, request.limit_s, lambda: _unfinished() if began else _overdue())
 
-    def _redo(self, request: RedoEffects) -> _Repair[Redone]:
+        def begin() -> None:
+            nonlocal began
+            began = True
+            self._continue(tenure, call, self._redo_in_rounds(request, tenure, call))
+
+        remedy = "retry once it is available, or name the commands"
+        begin() if request.ids else self._when_read(tenure, call, resource, remedy, begin)
+
+    def _redo_in_rounds(self, request: RedoEffects, tenure: Leadership, call: PendingCall) -> _Repair[None]:
+        """Later rounds take only commands that the first has skipped, so a new loss is not redone unasked."""
+        self._redoing.append(tenure)
+        try:
+            body, redone, skipped = yield from self._redo(request)
+            call.answer(body)
+            self._records.repairs += 1
+            while redone and (skipped or any(lost is Lost.ROW for lost, *_ in self._machine.losses.open)):
+                yield from self._await_rows_of(redone)
+                _, redone, skipped = yield from self._redo(request, set(skipped))
+                self._records.repairs += bool(redone)
+        finally:
+            self._redoing.remove(tenure)
+
+    def _await_rows_of(self, redone: list[str]) -> _Repair[None]:
+        """Wait until these commands and their follow-ups have run, and the rows that they have enqueued are read."""
+        machine, now_ns, waiting = self._machine, self._records.effects.now_ns, deque(redone)
+        moved_ns = now_ns()
+        while waiting and now_ns() < moved_ns + REDO_PATIENCE_S * SECOND:
+            if (command := find_command(machine, waiting[0])) and command.state not in AT_REST:
+                yield None
+                continue
+            waiting.popleft()
+            waiting += [each.operation_id for _, each in follow_ups_of(machine, command)] if command else []
+            moved_ns = now_ns()
+            yield []
+        ended_ns = now_ns()
+        while not self._relays().were_drained_since(ended_ns) and now_ns() < ended_ns + REDO_PATIENCE_S * SECOND:
+            yield None
+
+    def _redo(
+        self, request: RedoEffects, among: Collection[str] | None = None
+    ) -> _Repair[tuple[Redone, list[str], list[str]]]:
+        """Returns the reply, and the ids of the commands that are redone and of those that are skipped."""
         machine, named, chosen, skipped = self._machine, set(request.ids), list[CommandRecord](), list[str]()
         for losses in self._open(request.resource, named):
-            for command in [self._command(each) for each in losses if each.lost is Lost.EFFECT]:
+            effects = [each for each in losses if each.lost is Lost.EFFECT]
+            for command in [self._command(each) for each in effects if among is None or each.operation_id in among]:
                 is_unwanted = command.cancel_ns or command.operation_id in machine.losses.by_id[Lost.ROW]
                 if command.state not in TRANSITIONS[Trigger.REDO]:
                     continue  # It is being redone already, or was cancelled meanwhile.
@@ -195,7 +303,7 @@ class RepairCalls:
             yield [*accepted, *(Redo(name, request.by, request.note, not named) for name in part)]
         # A redo has settled the lost follow-ups of its own command, so those are not left for the operator.
         left = sum(machine.losses.status(Lost.EFFECT, name) is LossStatus.OPEN for name in skipped)
-        return Redone(len(ids), ids[:LISTED_MAX], left, late[:LISTED_MAX])
+        return Redone(len(ids), ids[:LISTED_MAX], left, late[:LISTED_MAX]), ids, skipped
 
     def _open(self, name: str, ids: set[str] | None = None) -> Iterator[list[CommandLoss]]:
         """The open losses of a source or a resource, or of all, in pages. ``ids`` selects accepted ones too."""
@@ -203,20 +311,25 @@ class RepairCalls:
             own = (each for each in losses if name in ("", each.name))
             yield [each for each in own if (each.operation_id in ids if ids else each.status is LossStatus.OPEN)]
 
-    def _continue(self, tenure: Leadership, call: PendingCall, repair: _Repair[Any]) -> None:
+    def _continue(self, tenure: Leadership, call: PendingCall, repair: _Repair[None]) -> None:
         """The repair goes on after its call has timed out, for as long as this node leads."""
-        if tenure.authority.revoked:
+
+        def give_up() -> None:
+            repair.close()
             call.fail(_unfinished())
+
+        if tenure.authority.revoked:
+            give_up()
             return
         try:
             entries = next(repair)
-        except StopIteration as end:
-            self._records.repairs += 1
-            call.answer(end.value)
+        except StopIteration:
             return
         loop, again = self._records.loop, call.contained(lambda: self._continue(tenure, call, repair))
         if entries:
-            propose(loop, *entries, applied=again, failed=lambda: call.fail(_unfinished()))
+            propose(loop, *entries, applied=again, failed=give_up)
+        elif entries is None:
+            loop.event_loop.call_later(PAUSE_S, again)
         else:
             loop.event_loop.call_soon(again)
 
@@ -238,6 +351,10 @@ class RepairCalls:
         recorded = (key.partition(" ")[2] for key in records.applied)
         if name not in {"", *records.once_defined, *records.effects.resources, *self._machine.tokens, *recorded}:
             raise NotFound(f"the cluster knows no source or resource {name!r}", next_step="fencepost status")
+
+
+def _overdue() -> Busy:
+    return Busy("the leader is still reading the databases, or redoing effects; nothing was changed", next_step="retry")
 
 
 def _unfinished() -> OutcomeUnknown:

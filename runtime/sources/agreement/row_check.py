@@ -21,6 +21,7 @@ from ....outbox.state.record import CommandRecord
 from ..rows import note_of_source
 from ..table import Table, TableChanged, run_on
 from .events import CheckRows, Event, LossesReviewed, RowsChecked
+from .reused_ids import original_of
 from .store import CounterpartStore
 
 T = TypeVar("T")
@@ -46,7 +47,11 @@ class RowCheck:
             await self._decide(reviewed)
         async for receipts in self._on_node(self._taken()):
             created = await table.created([each.row_id for each in receipts.values()]) if receipts else {}
-            present = {name: each.is_for(created.get((each.row_id, name))) for name, each in receipts.items()}
+            # A row may have come back with the id that it had before it was renamed.
+            created = {(row_id, original_of(name)): time_s for (row_id, name), time_s in created.items()}
+            present = {
+                name: each.is_for(created.get((each.row_id, original_of(name)))) for name, each in receipts.items()
+            }
             if not all(present.values()):
                 self._records.loop.event_loop.call_soon_threadsafe(on_loss)
             await self._report(table, Lost.ROW, present)

@@ -14,7 +14,7 @@ from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import MACHINE
 from ....outbox.state.receipt import is_of_row
 from ....raft.node.apply.counterparts import Counterpart, Disagreement, Loss, ReusableIds
-from . import comparison, stamps
+from . import comparison, reused_ids, servers, stamps
 from .events import (
     Action,
     ClaimAccepted,
@@ -23,11 +23,13 @@ from .events import (
     DispatchWanted,
     Event,
     KnownRowRead,
+    LedgerAnswered,
     LogState,
     LossesReviewed,
     NodeStarts,
     OperatorAccepts,
     Refuse,
+    ReusedIdRead,
     RowsChecked,
     SourceRead,
     StampStored,
@@ -35,7 +37,9 @@ from .events import (
     StepDown,
     Store,
     Why,
+    new_rows_key,
     resource_key,
+    server_key,
     source_key,
 )
 
@@ -200,7 +204,16 @@ def _operator_accepts(log: LogState, event: OperatorAccepts) -> list[Action]:
         evidence = tuple(each.evidence for each in record.disagreements) or record.accepted
         record = replace(record, disagreements=(), accepted=evidence, reusable_ids=_reusable_ids(record))
         actions.append(Store(key, replace(record, retired=key in retired)))
+    if event.is_apart:
+        actions.append(Store(server_key(event.name), Counterpart()))
+    for name in sources_with_lost_rows(log, event.name) if event.takes_new_rows else ():
+        actions.append(Store(new_rows_key(name), Counterpart(issued=log.record(source_key(name)).issued)))
     return actions
+
+
+def sources_with_lost_rows(log: LogState, name: str) -> list[str]:
+    """Those of one name, or all. Losses that are accepted count too, because their ids stay refused."""
+    return sorted({each.name for each in log.losses.by_id[Lost.ROW].values() if name in ("", each.name)})
 
 
 _RULES: dict[type, Callable[[LogState, Any], list[Action]]] = {
@@ -211,6 +224,8 @@ _RULES: dict[type, Callable[[LogState, Any], list[Action]]] = {
     RowsChecked: _rows_checked,
     LossesReviewed: _losses_reviewed,
     KnownRowRead: _known_row_read,
+    ReusedIdRead: reused_ids.reused_id_read,
+    LedgerAnswered: servers.ledger_answered,
     ClaimRefused: _claim_refused,
     ClaimAccepted: _claim_accepted,
     DispatchWanted: _dispatch_wanted,

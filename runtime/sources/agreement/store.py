@@ -138,12 +138,14 @@ class CounterpartStore:
 
     async def decide(self, tenure: Leadership, event: Event, *, deferred: bool = False) -> list[Action]:
         """Take a step, and return its actions once its entries are applied. Raises :class:`NotLeader`."""
-        actions = step(self.state(), event)
+        await self.commit(tenure, actions := step(self.state(), event), deferred=deferred)
+        return actions
+
+    async def commit(self, tenure: Leadership, actions: Sequence[Action], *, deferred: bool = False) -> None:
         ended: asyncio.Queue[bool] = asyncio.Queue()
         self.write(tenure, actions, ended.put_nowait, deferred=deferred)
         if not await ended.get():
             raise NotLeader("this node no longer leads")
-        return actions
 
     def write(
         self,

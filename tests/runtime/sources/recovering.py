@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from contextlib import contextmanager
 
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.clock import SimClock
@@ -12,6 +13,8 @@ from fencepost.jepsen.sim.world import World
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command
 from fencepost.outbox.state.follow_ups import follow_ups_of
+from fencepost.outbox.state.invariants import check
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
@@ -125,12 +128,11 @@ class SimShop(World):
             for name, command in self.rows.items() if "again under its original ids" in remedy else ():
                 if name not in self.node("n1").machine.commands:
                     self.database.insert(command)
-            self.call("cluster.accept", name=finding.name, cancel=cancel and "--cancel" in remedy)
+            options = {"cancel": cancel and "--cancel" in remedy, "take_new_rows": "--take-new-rows" in remedy}
+            self.call("cluster.accept", name=finding.name, **options)
         elif "give this row a new id" in finding.message:
             name = re.search(r"operation id '(.*?)'", finding.message)[1]
-            with self.database.connection as connection:
-                change = "SET operation_id = operation_id || 'b', error = NULL WHERE operation_id = ?"
-                connection.execute(f"UPDATE fencepost_outbox {change}", [name])
+            self.database.rename(name, f"{name}b")
             self.rows[f"{name}b"] = self.rows.pop(name)._replace(operation_id=f"{name}b")
         else:
             return False
@@ -140,6 +142,42 @@ class SimShop(World):
         for _ in range(40):
             self.work()
             if not (found := self.findings()):
+                commands = self.node("n1").machine.commands
+                for name in [each for each in self.rows if f"{each}~reused-2" in commands]:
+                    self.rows[new] = self.rows.pop(name)._replace(operation_id=(new := f"{name}~reused-2"))
                 return
             any(self.follow(each, cancel=cancel) for each in found)
         raise AssertionError(f"the remedies do not end {found}")
+
+
+@contextmanager
+def working_shop(**options):
+    with SimShop(**options) as shop:
+        shop.order("first")
+        shop.work()
+        yield shop
+        check(machine := shop.node("n1").machine)
+        (copy := OutboxMachine()).restore(machine.snapshot())
+        assert (copy.state_hash(), copy.losses.open) == (machine.state_hash(), machine.losses.open)
+
+
+def causes(shop):
+    return sorted((each.name, each.cause) for each in shop.findings())
+
+
+def state(shop, name):
+    return shop.node("n1").machine.commands[name].state
+
+
+def sql(shop, statement):
+    with shop.database.connection as connection:
+        connection.execute(statement)
+
+
+def lose(shop, *names, **options):
+    saved = shop.save_database()
+    for name in names:
+        shop.order(name, **options)
+    shop.work()
+    shop.put_database(saved)
+    shop.work()

@@ -14,46 +14,17 @@ from fencepost.outbox.dispatch.ledger_check import LedgerCheck
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
 from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Redo, Retention
-from fencepost.outbox.state.invariants import check
-from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.resources.common.outcomes import again, failed
 from fencepost.runtime.sources.restoration import Restoration
 
-from .recovering import SimShop
+from .recovering import causes, lose, sql, state, working_shop
 
 
 @pytest.fixture
 def shop(request):
-    with SimShop(**getattr(request, "param", {})) as shop:
-        shop.order("first")
-        shop.work()
+    with working_shop(**getattr(request, "param", {})) as shop:
         yield shop
-        check(machine := shop.node("n1").machine)
-        (copy := OutboxMachine()).restore(machine.snapshot())
-        assert (copy.state_hash(), copy.losses.open) == (machine.state_hash(), machine.losses.open)
-
-
-def causes(shop):
-    return sorted((each.name, each.cause) for each in shop.findings())
-
-
-def state(shop, name):
-    return shop.node("n1").machine.commands[name].state
-
-
-def sql(shop, statement):
-    with shop.database.connection as connection:
-        connection.execute(statement)
-
-
-def lose(shop, *names, **options):
-    saved = shop.save_database()
-    for name in names:
-        shop.order(name, **options)
-    shop.work()
-    shop.put_database(saved)
-    shop.work()
 
 
 def test_row_that_has_only_come_back_needs_nobody(shop):
@@ -72,16 +43,6 @@ def test_new_row_with_the_number_and_the_content_of_a_lost_one_is_no_repeat(shop
     shop.order("order-2", "mail")
     shop.work()
     assert (shop.losses(), shop.refused()) == ([("row", "order-2")], {"order-2": "OPERATION_ID_REUSED"})
-
-
-def test_cancellation_of_a_new_row_with_the_id_of_a_lost_one_removes_that_row(shop):
-    lose(shop, "order-2", resource="mail")
-    shop.order("order-2", "mail", lane="bob", in_s=60)
-    shop.work()
-    assert shop.refused() == {"order-2": "OPERATION_ID_REUSED"}
-    shop.database.cancel("order-2", in_time=False)
-    shop.work()
-    assert shop.database.operation_ids() == []
 
 
 def test_row_is_missed_although_no_stamp_was_lost_with_it(shop):
@@ -408,7 +369,7 @@ def test_effect_that_was_lost_between_two_samples_is_found_below_newer_ones(shop
 def test_effect_that_was_lost_while_no_sample_was_answered_is_found(shop, monkeypatch, is_slow):
     ledger, look_up, is_busy = shop.resources["db"], ResourceClient._look_up_successes, True
 
-    async def once_free(client, successes):
+    async def once_free(client, successes, server):
         while is_busy:
             if not is_slow:
                 raise ResourceUnavailable("the pool has no free connection")
@@ -432,7 +393,7 @@ def test_effect_that_was_lost_while_no_sample_was_answered_is_found(shop, monkey
 
 
 def test_check_that_times_out_is_reported_while_it_holds_up_a_command(shop, monkeypatch):
-    async def time_out(client, _):
+    async def time_out(client, *_):
         until_ns = shop.now_ns + 2 * SECOND
         while shop.now_ns < until_ns:
             await client.fence()
@@ -612,7 +573,9 @@ def test_row_whose_new_id_is_undone_by_a_second_failover_is_lost_too(shop):
     shop.order("order", "mail")
     shop.work()
     saved = shop.save_database()
-    shop.repair(cancel=True)
+    shop.call("cluster.accept")
+    shop.database.rename("order", "orderb")
+    shop.work()
     shop.put_database(saved)
     shop.work()
     assert shop.losses() == [("row", "orderb")]

@@ -69,9 +69,9 @@ def live_through(log, database, remedy, *, keep_rows=False, idle=False, crash_af
         assert max(executions.values()) == shop.settlements("charge-4") == 1
         if log in ("current", "later"):
             assert {shop.settlements(name) for name in shop.rows if name.startswith("charge")} == {1}
-            assert ("charge-3b" in shop.rows) == (database in ("older", "empty") and remedy != "put back")
+            assert ("charge-3~reused-2" in shop.rows) == (database in ("older", "empty") and remedy != "put back")
         if lost_renewal:
-            assert (executions["renew-1"], executions["renew-1b"]) == (remedy == "run", 1)
+            assert (executions["renew-1"], executions["renew-1~reused-2"]) == (remedy == "run", 1)
         return has_crashed
 
 

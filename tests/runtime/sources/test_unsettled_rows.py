@@ -43,6 +43,11 @@ class NoStamps:
         return await table.settle(done, refused)
 
 
+class NoLosses:
+    async def sort(self, rows):
+        return [], {}
+
+
 @pytest.fixture
 async def table(shop):
     async with shop.table() as table:
@@ -52,7 +57,8 @@ async def table(shop):
 
 def relay_of(table, log):
     no_cancellations = SimpleNamespace(notes={}, awaited_since=None)
-    return Relay("shop", lambda: table, OWNER, EFFECTS, log, no_cancellations, NoStamps(), asyncio.get_running_loop())
+    helpers = log, no_cancellations, NoStamps(), NoLosses()
+    return Relay("shop", lambda: table, OWNER, EFFECTS, *helpers, asyncio.get_running_loop())
 
 
 async def settle_nothing(done, refused):

@@ -1,0 +1,24 @@
+"""What the gate and the repairs may ask of the running relays, on the node's loop."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class Relays(Protocol):
+    def servers(self) -> dict[str, str]:
+        """For each source, the server on which this leader has last compared it. Empty if there is none yet."""
+
+    def refresh(self, name: str) -> None:
+        """Have the source read, and have a new connection ask which server has its address."""
+
+    def is_current(self, name: str, since_ns: int) -> bool:
+        """Whether the source is compared, and both steps of :meth:`refresh` have confirmed that since this time."""
+
+    def is_unavailable(self, name: str) -> bool: ...
+
+    def were_read_since(self, time_ns: int) -> bool:
+        """Whether each source has been read, or has failed, since this time. If not, request the reads."""
+
+    def were_drained_since(self, time_ns: int) -> bool:
+        """Whether the rows that were ready at this time have been dealt with. If not, request the reads."""

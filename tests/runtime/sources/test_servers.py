@@ -1,0 +1,163 @@
+"""The leader knows which server has the address of a database, and starts that database's commands only there."""
+
+import pytest
+
+from fencepost.base.errors import ResourceUnavailable
+from fencepost.jepsen.sim.effects import ResourceClient
+from fencepost.jepsen.sim.table import SimTable
+from fencepost.resources.common.errors import unavailable
+from fencepost.runtime.sources.address_watch import ASK_S
+
+from .recovering import causes, state, working_shop
+
+
+class Servers:
+    """Names the server that the ledger of ``db`` reaches, and the one behind the source's address."""
+
+    def __init__(self, monkeypatch):
+        self.ledger = self.address = "old"
+        self.source_is_down = False
+        self.left = set()
+        """The servers whose connections the ledger was told to give up."""
+        execute, claim, transact = ResourceClient.execute, SimTable.claim, SimTable._transact
+
+        async def find_server(client, left=""):
+            self.left.add(left)
+            return self.ledger
+
+        async def execute_there(client, token, holder, attempts):
+            if client.name == "db" and attempts[0]._server != self.ledger:
+                raise unavailable("db", "another server answers")
+            return await execute(client, token, holder, attempts)
+
+        async def claim_there(table, *arguments):
+            await claim(table, *arguments)
+            table.server = self.address
+
+        async def addressed_server(table):
+            return self.address
+
+        async def unless_down(table, work, **options):
+            if self.source_is_down:
+                raise ResourceUnavailable("the source's role may not connect")
+            return await transact(table, work, **options)
+
+        monkeypatch.setattr(ResourceClient, "_find_server", find_server, raising=False)
+        monkeypatch.setattr(ResourceClient, "execute", execute_there)
+        monkeypatch.setattr(SimTable, "claim", claim_there)
+        monkeypatch.setattr(SimTable, "addressed_server", addressed_server)
+        monkeypatch.setattr(SimTable, "_transact", unless_down)
+        monkeypatch.setattr(SimTable, "reconnect", lambda table: setattr(table, "_server", None))
+
+
+@pytest.fixture
+def servers(monkeypatch):
+    return Servers(monkeypatch)
+
+
+@pytest.fixture
+def shop(servers):
+    with working_shop() as shop:
+        shop.database.waited_for = False
+        shop.kill("n1")
+        shop.work(0)
+        yield shop
+
+
+@pytest.mark.parametrize("new_leader", [False, True])
+def test_commands_of_the_database_wait_for_its_source_and_others_go_on(shop, servers, new_leader):
+    saved = shop.save_database()
+    shop.order("lost", in_s=6)
+    shop.order("mail", "mail", in_s=6)
+    shop.work()
+    if new_leader:
+        shop.kill("n1")
+    shop.put_database(saved)
+    servers.ledger, servers.address, servers.source_is_down = "new", "new", True
+    shop.work(15)
+    assert (shop.executions(), causes(shop)) == ({"first": 1, "mail": 1}, [("db", "held"), ("shop", "unavailable")])
+    assert shop.call("cluster.accept", name="db").value["accepted"] == []
+    assert "until source 'shop' is compared" in shop.call("command.get", id="lost").value["explanation"]
+    servers.source_is_down = False
+    shop.work()
+    assert (state(shop, "lost"), shop.losses()) == ("committed", [("row", "lost"), ("row", "mail")])
+
+
+def test_unavailable_source_holds_nothing_while_the_server_is_the_same(shop, servers):
+    shop.order("later", in_s=6)
+    shop.work()
+    shop.kill("n1")
+    servers.source_is_down = True
+    shop.work(12)
+    assert shop.executions()["later"] == 1
+
+
+def test_ledger_that_stays_on_the_old_server_is_held_and_told_to_leave_it(shop, servers):
+    servers.address = "new"
+    shop.work(ASK_S + 1)
+    shop.order("next")
+    shop.work(6)
+    assert (shop.executions()["next"], causes(shop), servers.left) == (0, [("db", "held")], {"", "old"})
+    servers.ledger = "new"
+    shop.work()
+    assert (shop.executions()["next"], shop.findings()) == (1, [])
+
+
+def test_scheduled_command_waits_for_the_cancellations_of_a_server_that_has_taken_the_address(shop, servers):
+    shop.database.waited_for = True
+    shop.kill("n1")
+    shop.order("reminder", "mail", in_s=4)
+    shop.work(1.5)
+    servers.address = "new"
+    shop.run_until(lambda: shop.executions()["reminder"])
+    assert shop.node("n1").sources.servers() == {"shop": "new"}
+
+
+def test_ledger_that_moves_first_has_the_source_follow_at_once(shop, servers):
+    servers.ledger = servers.address = "new"
+    shop.order("next")
+    shop.work(1)
+    assert (shop.executions()["next"], "new" in servers.left) == (1, False)
+
+
+def test_ledger_that_was_moved_on_purpose_goes_on_once_it_is_named(shop, servers):
+    servers.ledger = "other"
+    shop.order("next")
+    shop.work(7)
+    [finding] = shop.findings()
+    assert finding.remedy.endswith("fencepost cluster accept db")
+    assert (shop.call("cluster.accept").value["accepted"], shop.executions()["next"]) == ([], 0)
+    assert shop.follow(finding, cancel=False)
+    shop.work()
+    assert (shop.executions()["next"], shop.findings()) == (1, [])
+
+
+@pytest.mark.parametrize("method", ["cluster.check_losses", "cluster.redo"])
+def test_request_is_answered_from_reads_that_are_newer_than_it(shop, servers, method):
+    saved = shop.resources["db"].backup()
+    shop.order("lost")
+    shop.work(4)
+    shop.resources["db"].restore(saved)  # No call fails, and the next sample is a minute away.
+    assert shop.call(method, resource="db").done
+    assert (shop.executions()["lost"], shop.losses()) == ((1, []) if "redo" in method else (0, [("effect", "lost")]))
+    servers.address = "new"  # The source's connection still works, and the ledger has not followed.
+    job = shop.call(method, resource="db")
+    shop.work(5)
+    assert job.tries[-1].answer.error.code == "BUSY"
+
+
+def test_details_of_a_loss_are_those_of_its_command(shop, monkeypatch):
+    saved = shop.save_database()
+    shop.order("a", "mail")
+    shop.order("b", "mail")
+    shop.work()
+    shop.put_database(saved)
+    shop.work()
+    assert "payload" not in shop.call("cluster.losses").value["commands"][0]
+    monkeypatch.setattr("fencepost.runtime.sources.agreement.repairs.DETAILS_BYTES_MAX", 1)
+    after, details = None, ("payload", "result", "submitted_ns", "finished_ns")
+    for name in "ba":
+        page = shop.call("cluster.losses", details=True, after=after).value
+        [listed], shown, after = page["commands"], shop.call("command.get", id=name).value, page["next_after"]
+        assert [listed[each] for each in ("id", *details)] == [shown[each] for each in ("id", *details)]
+    assert after == 0
