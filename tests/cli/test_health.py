@@ -189,7 +189,8 @@ def test_unknown_health_blames_a_version_only_if_it_is_old(cluster: Cluster, cha
 
 
 @pytest.mark.slow
-def test_health_comes_from_the_successor_of_a_leader_that_was_just_deposed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("words", [("check", "health"), ("resource", "list")])
+def test_health_comes_from_the_successor_of_a_leader_that_was_just_deposed(tmp_path: Path, words) -> None:
     with Cluster(tmp_path, THREE) as cluster:
         roles = []
 
@@ -204,7 +205,7 @@ def test_health_comes_from_the_successor_of_a_leader_that_was_just_deposed(tmp_p
             return status
 
         cluster.tap.rewrite["status"] = depose
-        result = run("check", "health", "--endpoints", cluster.endpoints, "--timeout", "30s")
+        result = run(*words, "--endpoints", cluster.endpoints, "--timeout", "30s")
         assert "follower" in roles
         assert (result.exit_code, "unknown" in result.stdout) == (0, False), result.stdout
 

@@ -77,7 +77,10 @@ class RetryingCall:
             async with asyncio.timeout(self.timeout_s):
                 while (leader := await self.engine.search.leader()) is not None:
                     with suppress(_NoReply, NotLeader):
-                        return await self._ask(leader)
+                        reply = await self._ask(leader)
+                        # Any node gives its status, so one that was deposed since the probe does not refuse.
+                        if self.method != "status" or reply.get("role", "leader") == "leader":
+                            return reply
                     await asyncio.sleep(PROBE_PAUSE_S)
         except TimeoutError as error:
             message = f"no leader answered {self.method} within {self.timeout_s:g} s"
