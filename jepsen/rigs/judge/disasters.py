@@ -246,7 +246,7 @@ def _find_lost_work(site: Site) -> list[Work]:
 def _resubmit_if_told(site: Site, lost: list[Work], cancelled: list[Work]) -> None:
     site.processes.wait_until(site.judge.has_compared, "the comparison with the source")
     alarm, orders = site.judge.check(strict=False), site.customers.orders
-    if "original ids" not in alarm:
+    if "again under that id" not in alarm:
         return
     site.note("operator: enqueue the missing rows again")
     site.operator.expects_loss = True

@@ -21,6 +21,13 @@ from .step import is_behind, is_overtaken, needs_new_incarnation
 
 _TAKE = "--take-new-rows"
 _NEW_ID = "give this row a new id, or delete it if it is the same work and that command's effect exists or is to come"
+_ENQUEUE_AGAIN = (
+    "the cluster cannot name what is missing, so look in your application's tables for work that is not done, "
+    "recurring work included; "
+    "if you chose or stored its id, enqueue it again under that id, but check a naked resource first; "
+    "otherwise enqueue it only if it has not taken effect, and is not unfinished in:  fencepost command list; "
+    "repeat your recent cancellations"
+)
 
 
 def _counted(number: int, noun: str) -> str:
@@ -141,9 +148,7 @@ class Messages:
         if is_behind(self.log, found):
             remedy = self._way_out(key, found, accept)
         else:
-            remedy = (
-                f"enqueue what is missing again under its original ids, recurring work included, and run:  {accept}"
-            )
+            remedy = f"{_ENQUEUE_AGAIN}; then run:  {accept}"
         return Cause(found.message or _older_log(f"{subject} {name!r}", found), remedy)
 
     def _way_out(self, key: str, found: Disagreement, accept: str) -> str:

@@ -125,7 +125,7 @@ class SimShop(World):
             if self.call("cluster.redo", resource=finding.name).done:
                 self.call("cluster.accept", name=finding.name)
         elif f"cluster accept {finding.name}" in remedy:
-            for name, command in self.rows.items() if "again under its original ids" in remedy else ():
+            for name, command in self.rows.items() if "again under that id" in remedy else ():
                 if name not in self.node("n1").machine.commands:
                     self.database.insert(command)
             options = {"cancel": cancel and "--cancel" in remedy, "take_new_rows": "--take-new-rows" in remedy}

@@ -334,7 +334,10 @@ async def test_restored_log_goes_on_and_counts_what_it_lacks(shop):
         async with shop.node():
             await take(shop, name)
             await reaches(shop, name, "succeeded")
-            assert "lacks 2 rows or cancellations" in (await finding(shop)).message
+            found = await finding(shop)
+            assert "lacks 2 rows or cancellations" in found.message
+            assert "look in your application's tables" in found.remedy
+            assert "otherwise enqueue it only if it has not taken effect" in found.remedy
 
 
 @only_sqlite
