@@ -5,6 +5,8 @@ Each entry is a no-op for a command in another state than it expects, so the ent
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from ...base.token import FencingToken
 from ...outbox.state.codec import (
     Abandon,
@@ -16,27 +18,23 @@ from ...outbox.state.codec import (
     OutboxEntry,
     Outcome,
     OutcomeRow,
+    Redrive,
     Resolve,
     Uncertain,
 )
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.loss_table import LossStatus, Lost
+from ...outbox.state.on_end import is_follow_up_id
 from ...outbox.state.record import FINAL, CommandRecord
+from ...outbox.state.revival import DISMISSED, may_be_revived
 from ...outbox.state.transitions import AttemptVerdict, Ruling
-from .endings import Ending
+from .ending_rows import Ending
 
+SUCCESS_BYTES_MAX = 1 << 16
+"""The successes of one entry have at most this many bytes of results, unless it has only one."""
 _BEFORE = "before the restore"
-
-
-def concerns(ending: Ending, command: CommandRecord, *, read_back: bool) -> bool:
-    """Whether the ending is that of this command, and the log has no later submission or redrive of it.
-
-    A command that was ``read_back`` from a kept row is older than its submission to this log.
-    """
-    if read_back and command.lane_position == command.index:
-        return ending.digest == command.digest
-    started_ns = next((row.time_ns for row in command.history if row.index >= command.lane_position), 0)
-    return ending.digest == command.digest and started_ns <= ending.time_ns
+REDRIVEN = f"it had succeeded {_BEFORE}"
+"""The note of the redrive that lets a failed command take its later success."""
 
 
 def cancel_unapplied(command: CommandRecord, token: FencingToken, note: str, why: str) -> list[OutboxEntry]:
@@ -47,17 +45,47 @@ def cancel_unapplied(command: CommandRecord, token: FencingToken, note: str, why
 
 def abandon(ending: Ending, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
     """Record again that the command has lost its row, so that its ending gets no follow-up."""
-    lost = Losses(Lost.ROW, ending.abandoned_in, LossStatus.OPEN, [ending.id])
-    return [lost, Abandon(command.resource, token, [ending.id], _BEFORE)]
+    lost = Losses(Lost.ROW, ending.abandoned_in, LossStatus.OPEN, [command.operation_id])
+    return [lost, Abandon(command.resource, token, [command.operation_id], _BEFORE)]
+
+
+def success(ending: Ending, command: CommandRecord) -> Outcome:
+    """A success counts under any token. No leader has the term 0, so the history shows that none has executed this.
+
+    The token's incarnation is the one in which a ledger may have recorded the command's id, or else 0.
+    """
+    token = FencingToken(ending.incarnation if ending.id == command.operation_id else 0, 0)
+    row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, ending.result, "", 0)
+    return Outcome(command.resource, token, [row])
+
+
+def joined(entries: list[OutboxEntry]) -> list[OutboxEntry]:
+    """The same changes in the same order, with one entry for consecutive outcomes."""
+    result, size = list[OutboxEntry](), 0
+    for entry in entries:
+        added = sum(len(row.result) for row in entry.rows) if isinstance(entry, Outcome) else 0
+        last, size = result[-1] if result else None, size + added
+        if type(entry) is Outcome and type(last) is Outcome and entry[:2] == last[:2] and size <= SUCCESS_BYTES_MAX:
+            last.rows.extend(entry.rows)
+        else:
+            result.append(entry)
+            size = added
+    return result
 
 
 def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> list[OutboxEntry]:
     name, resource, state = command.operation_id, command.resource, ending.state
+    if state is CommandState.SUCCEEDED and may_be_revived(command):
+        return [Redrive(name, REDRIVEN), success(ending, command)]
+    if state is CommandState.FAILED and ending.error.endswith(DISMISSED) and is_follow_up_id(name):
+        failure = replace(ending, error=ending.error.removesuffix(DISMISSED))
+        return [*entries_for(failure, command, token), Discard(name, _BEFORE)]
     if command.state in FINAL:
         return []
     if state is CommandState.SUCCEEDED:
-        row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, ending.result, "", 0)
-        return [Outcome(resource, token, [row])]
+        return [success(ending, command)]
+    if state is CommandState.IN_DOUBT and ending.id != name:
+        return [Uncertain(resource, token, [command.index], True)]
     if state is CommandState.CANCELLED:
         return cancel_unapplied(command, token, ending.error, f"it was cancelled {_BEFORE}")
     if state not in (CommandState.FAILED, CommandState.DEAD):

@@ -1,7 +1,7 @@
-"""Copies to a source with ``keep_rows`` how commands have ended, unless they have simply succeeded.
+"""Copies to a source with ``keep_rows`` how commands have ended.
 
-A resource remembers only successes. Without these copies, a restored log would execute a command that had failed for
-good or was cancelled. ``restoration`` reads them back.
+Without these copies, a restored log would execute a command that had failed for good or was cancelled, and would repeat
+the follow-up of every success. ``restoration`` reads them back.
 
 One rule must always hold: a stamp is stored only after every earlier ending. A new leader therefore has to look only at
 what has changed since the stored stamp.
@@ -10,69 +10,33 @@ what has changed since the stored stamp.
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from collections.abc import Callable, Iterator
+from itertools import chain, pairwise
 from typing import Any
 
-import msgspec
-
+from ...outbox.dispatch.scans import in_slices
 from ...outbox.state import codec
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.follow_ups import _id_of
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.machine import OutboxMachine
-from ...outbox.state.record import CommandRecord
+from ...outbox.state.on_end import FOLLOW_UP_PREFIX
+from ...outbox.state.record import AT_REST, CommandRecord
 from ...raft.core.entry import Entry, EntryKind
+from .ending_rows import DIGEST_BYTES, Ending, encode
 from .table import Table, run_on
 
 UNWRITTEN_MAX = 100_000
 """If more endings wait for an unavailable source, the further ones are later looked up in the state."""
-ROW_CHARACTERS = 1 << 18
-"""A row of ``fencepost_endings`` ends with the ending that reaches this size."""
 PAUSE_S = 0.01
-"""The pause between two writes, so that a flood of failures leaves the database to the application."""
-VISITED_AT_ONCE = 1000
-_GIVEN_UP = frozenset({CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED})
-
-
-class Ending(msgspec.Struct, frozen=True):
-    """The state of a command that was given up or was to be cancelled. A redrive or redo makes it unfinished."""
-
-    id: str
-    digest: bytes
-    incarnation: int
-    time_ns: int
-    index: int
-    """With ``incarnation`` and ``time_ns``, the point in the log at which the command had this state."""
-    state: CommandState
-    error: str = ""
-    cancel: bool = False
-    """Whether somebody had asked to cancel the command."""
-    discarded: bool = False
-    result: bytes = b""
-    abandoned_in: str = ""
-    """The source that has lost the command's row, if an operator has therefore cancelled it without follow-ups."""
-    effect_lost: bool = False
-    """Whether the resource has lost the effect. Only then does a success keep a request to cancel it."""
-
-    @property
-    def order(self) -> tuple[int, int, int]:
-        return self.incarnation, self.time_ns, self.index
-
-
-def encode(endings: Iterable[Ending]) -> Iterator[str]:
-    """The texts of the rows that store these endings. They are ASCII, which a database of any encoding can hold."""
-    text = ""
-    for ending in endings:
-        text += json.dumps(msgspec.to_builtins(ending)) + "\n"
-        if len(text) >= ROW_CHARACTERS:
-            yield text
-            text = ""
-    if text:
-        yield text
-
-
-decode = msgspec.json.Decoder(Ending).decode_lines
+"""The pause between two writes, so that a flood of endings leaves the database to the application."""
+SUCCESS_PAUSE_S = 0.1
+"""The pause if only successes wait that have nothing to do with a follow-up. Under load, they go with the stamps."""
+SCANNED_AT_ONCE = 4096
+"""A write that fills a gap ends when it has this many endings."""
+_SUCCEEDED = CommandState.SUCCEEDED
+_NAMING = (codec.CANCEL, codec.ABANDON, codec.DISCARD, codec.LOSSES)
+"""The entries that can change an ended command without having it in their result."""
 
 
 class EndingKeeper:
@@ -84,101 +48,174 @@ class EndingKeeper:
         self._now_ns = now_ns
         self._node_loop = asyncio.get_running_loop()
         self._unwritten: dict[str, Ending] = {}
-        self._written_at = 0.0
-        self._keeps = False
+        self._writing: list[Ending] = []
+        """The endings of the current write, or of one that has failed."""
+        self._written_at = self._wake_at = 0.0
+        self._keeps = self._is_urgent = False
         self._has_gap = False
-        """Whether an ending since the stored stamp may be neither in the table nor in ``_unwritten``."""
+        """Whether an ending since the stored stamp may be neither in the table nor on its way there."""
+        self._scan: Iterator[list[Ending]] | None = None
+        """Yields the endings that fill a gap."""
 
     @property
     def is_behind(self) -> bool:
-        return self._keeps and (self._has_gap or bool(self._unwritten))
+        return self._keeps and bool(self._has_gap or self._scan or self._unwritten or self._writing)
 
     def begin(self, *, keeps: bool) -> None:
         """Call at each comparison, because another leader or an older database may have left a gap."""
-        self._keeps = self._has_gap = keeps
+        self._keeps = self._has_gap = self._is_urgent = keeps
 
     async def write_paced(self, table: Table) -> None:
-        if self.is_behind:
-            time = asyncio.get_running_loop().time
-            await asyncio.sleep(self._written_at + PAUSE_S - time())
+        """Write if the pause is over, and wake the relay when the next write is due. Rows do not wait for the pause."""
+        loop = asyncio.get_running_loop()
+        if self.is_behind and loop.time() >= self._due_at():
             await self.write(table)
-            self._written_at = time()
+        if self.is_behind and not loop.time() < self._wake_at <= self._due_at():
+            self._wake_at = self._due_at()
+            loop.call_at(self._wake_at + PAUSE_S / 10, table.wake)
+
+    def _due_at(self) -> float:
+        return self._written_at + (PAUSE_S if self._is_urgent else SUCCESS_PAUSE_S)
 
     async def write(self, table: Table) -> bool:
         """Store all endings so far. Returns False if the database is locked; no stamp may be stored then."""
-        if not self.is_behind or table.stamp is None:
-            return True
-        endings = await run_on(self._node_loop, self._collect, table.stamp.serial)
-        for text in encode(endings):
-            if not await table.keep_endings(text, max(self._now_ns(), table.stamp.serial)):
-                return False
-        await run_on(self._node_loop, self._written, endings)
+        is_last = False
+        while self.is_behind and table.stamp is not None and not is_last:
+            is_last = await run_on(self._node_loop, self._collect, table.stamp.serial)
+            endings, self._written_at = self._writing, asyncio.get_running_loop().time()
+            for text in encode(endings):
+                if not await table.keep_endings(text, max(self._now_ns(), table.stamp.serial)):
+                    return False
+            self._written_at = asyncio.get_running_loop().time()
+            self._writing = []
         return True
 
     def applied(self, entries: list[Entry], results: list[Any]) -> bool:
-        """Note the endings that these entries have made or undone. Returns whether there are any."""
-        changed: list[CommandRecord] = []
-        for entry, result in zip(entries, results, strict=True) if self._keeps else ():
-            if type(result) is not list or entry.kind != EntryKind.OUTBOX or entry.data[1] == codec.DISPATCH:
+        """Note the endings that these entries have made or undone. Returns whether the relay has to be woken."""
+        if not self._keeps:
+            return False
+        endings: list[Ending] = []
+        for entry, result in zip(entries, results, strict=True):
+            if entry.kind != EntryKind.OUTBOX:
                 continue
-            changed += [each for each in result if each.stored_digest and _has_changed(each, entry.time_ns)]
-            if entry.data[1] in (codec.CANCEL, codec.ABANDON):
-                # A failed command or a dead letter records the request without appearing in the result.
-                request = codec.decode(entry.data)
-                names = request.ids if isinstance(request, codec.Abandon) else []
-                if isinstance(request, codec.Cancel) and not result:
-                    names = [request.operation_id]
-                changed += [each for each in map(self._machine.commands.get, names) if each and each.cancel_ns]
-        if changed and len(self._unwritten) >= UNWRITTEN_MAX:
+            if type(result) is list and entry.data[1] != codec.DISPATCH:
+                endings += self._endings(result, entry.time_ns)
+            if entry.data[1] in _NAMING:
+                endings += map(self._ending, self._named(entry))
+        if not endings:
+            return False
+        before = bool(self._unwritten), self._is_urgent
+        self._is_urgent = self._is_urgent or any(map(_is_urgent, endings))
+        if len(self._unwritten) >= UNWRITTEN_MAX:
             self._has_gap = True
         else:
-            self._unwritten.update((each.operation_id, self._ending(each)) for each in changed)
-        return bool(changed)
+            self._unwritten.update((each.id, each) for each in endings)
+        return before != (True, self._is_urgent)
 
-    async def _collect(self, stamp_ns: int) -> list[Ending]:
+    def _named(self, entry: Entry) -> list[CommandRecord]:
+        match codec.decode(entry.data):
+            case codec.Cancel(operation_id=name) | codec.Discard(operation_id=name):
+                names = [name]
+            case codec.Abandon(ids=names) | codec.Losses(lost=Lost.EFFECT, ids=names):
+                pass
+            case _:
+                return []
+        return [each for each in map(self._machine.commands.get, names) if each and each.state in AT_REST]
+
+    async def _collect(self, stamp_ns: int) -> bool:
+        """Choose the endings for the next write. Returns whether they are the last ones."""
+        if self._writing:
+            return False
         if self._has_gap:
-            self._has_gap = False
             # A serial that is ahead of cluster time does not tell when its stamp was stored.
-            since_ns = stamp_ns if stamp_ns <= self._now_ns() else 0
-            for part in _candidates(self._machine, since_ns):
-                for name in [each.operation_id for each in part if _has_changed(each, since_ns)]:
-                    if command := self._machine.commands.get(name):  # The candidate may be an outdated copy.
-                        self._unwritten[name] = self._ending(command)
-                await asyncio.sleep(0)
-        return list(self._unwritten.values())
+            self._scan = self._changed_since(stamp_ns if stamp_ns <= self._now_ns() else 0)
+            self._has_gap = False
+        for part in self._scan or ():
+            self._writing += part
+            if len(self._writing) >= SCANNED_AT_ONCE:
+                return False
+            await asyncio.sleep(0)
+        self._writing += self._unwritten.values()
+        self._scan, self._unwritten, self._is_urgent = None, {}, False
+        return not self._has_gap
 
-    async def _written(self, endings: list[Ending]) -> None:
-        for ending in endings:
-            if self._unwritten.get(ending.id) is ending:
-                del self._unwritten[ending.id]
+    def _changed_since(self, since_ns: int) -> Iterator[list[Ending]]:
+        machine = self._machine
+        for part in _candidates(machine, since_ns):
+            # A candidate may be an outdated copy. The ending of a plain success has its own time, and so does no harm.
+            changed = (each for each in part if _has_changed(each, since_ns))
+            current = (each if _is_plain(each) else machine.commands.get(each.operation_id) for each in changed)
+            yield self._endings(list(filter(None, current)), 0)
+        for command in filter(None, map(machine.commands.get, list(machine.losses.by_id[Lost.EFFECT]))):
+            yield [self._ending(command)]
+
+    def _endings(self, commands: list[CommandRecord], since_ns: int) -> list[Ending]:
+        return [
+            self._success(each) if _is_plain(each) else self._ending(each)
+            for each in commands
+            if _has_changed(each, since_ns)
+        ]
+
+    def _success(self, command: CommandRecord) -> Ending:
+        on_end, row = self._machine.on_end.get((command.resource, command.effect)), command.rows[-1]
+        return Ending(
+            command.operation_id,
+            command.digest[:DIGEST_BYTES],
+            self._incarnation,
+            row.time_ns,
+            0,
+            _SUCCEEDED,
+            result=command.result,
+            follow_up=_id_of(self._machine, command, row) if on_end and _SUCCEEDED in on_end.states else "",
+        )
 
     def _ending(self, command: CommandRecord) -> Ending:
-        loss = self._machine.losses.by_id[Lost.ROW].get(command.operation_id)
+        machine, name = self._machine, command.operation_id
+        loss, effect = machine.losses.by_id[Lost.ROW].get(name), machine.losses.status(Lost.EFFECT, name)
+        on_end = machine.on_end.get((command.resource, command.effect))
+        changes = [row for before, row in pairwise(command.history) if row.state != before.state]
+        reported = next((row for row in reversed(changes) if on_end and row.state in on_end.states), None)
         return Ending(
-            id=command.operation_id,
+            id=name,
             digest=command.digest,
             incarnation=self._incarnation,
-            time_ns=self._machine.cluster_time_ns,
-            index=self._machine.last_applied,
+            time_ns=machine.cluster_time_ns,
+            index=machine.last_applied,
             state=command.state,
             error=command.error,
             cancel=bool(command.cancel_ns),
             discarded=command.state is CommandState.FAILED and command.rows[-2].state == CommandState.DEAD,
             result=command.result,
             abandoned_in=loss.name if loss and loss.status is LossStatus.ABANDONED and command.cancel_ns else "",
-            effect_lost=command.operation_id in self._machine.losses.by_id[Lost.EFFECT],
+            effect_lost=effect is LossStatus.OPEN or bool(effect and command.cancel_ns),
+            follow_up=_id_of(machine, command, reported) if reported else "",
+            reported=CommandState(reported.state) if reported else _SUCCEEDED,
         )
 
 
+def _is_urgent(ending: Ending) -> bool:
+    return not ending.is_plain or bool(ending.follow_up) or ending.id.startswith(FOLLOW_UP_PREFIX)
+
+
+def _is_plain(command: CommandRecord) -> bool:
+    """Whether the command has succeeded, and has had no other ending and no request to cancel it."""
+    if command.state is not _SUCCEEDED or not command.stored_digest:
+        return command.state is _SUCCEEDED
+    is_first = command.lane_position == command.index and not any(row.state in AT_REST for row in command.rows[:-1])
+    return is_first and not command.cancel_ns
+
+
 def _has_changed(command: CommandRecord, since_ns: int) -> bool:
-    """Whether the command was given up or run again since this time, or has changed under a request to cancel it."""
+    """Whether the command has ended or run again since this time, or has changed under a request to cancel it."""
     rows = command.rows
     if command.cancel_ns:
         return max(command.cancel_ns, rows[-1].time_ns) >= since_ns
-    if not rows or rows[-1].time_ns < since_ns:
+    if command.state in AT_REST:
+        return max(command.finished_ns, rows[-1].time_ns) >= since_ns
+    if not command.stored_digest or rows[-1].time_ns < since_ns:
         return False
     for row in reversed(rows):
-        if row.state in _GIVEN_UP or (row.state == CommandState.SUCCEEDED and row is not rows[-1]):
+        if row.state in AT_REST:
             return True
         if row.time_ns < since_ns:
             break
@@ -187,18 +224,20 @@ def _has_changed(command: CommandRecord, since_ns: int) -> bool:
 
 
 def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandRecord]]:
-    """Yield in parts the commands in memory, and the commands that were archived since this time."""
-    archive = machine.archive
-    numbers = range(archive.first, archive.next_number)
+    """Yield in parts the commands in memory, and the commands that were archived since this time.
+
+    A success comes after whatever ended before it, so an interrupted write leaves no hole in a lane.
+    """
+    archive, ended = machine.archive, list(machine.ended)
+    first = end = archive.next_number
     tables = *machine.pending.values(), *machine.dead.values(), *machine.failed_follow_ups.values()
-    resident = iter(list(chain(machine.ended, *map(dict.values, tables))))
-    while part := list(islice(resident, VISITED_AT_ONCE)):
-        yield part
-    for number in reversed(numbers):
-        if number < archive.first:
-            return
-        members = list(archive.members(number))
-        # Only plain successes share a run.
-        yield [archive.record(number, at) for *_, run, at in members if run.length == 1 and run.finished_ns >= since_ns]
-        if any(run.finished_ns < since_ns for *_, run, _ in members):
-            return
+    yield from in_slices(chain(*map(dict.values, tables)))
+    while first > archive.first:
+        first -= 1
+        if any(run.finished_ns < since_ns for *_, run, _ in archive.members(first)):
+            break
+        yield []
+    for number in range(first, end):
+        members = list(archive.members(number)) if number >= archive.first else []
+        yield [archive.record(number, at) for *_, run, at in members if run.finished_ns >= since_ns]
+    yield from in_slices(ended)

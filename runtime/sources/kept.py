@@ -7,7 +7,7 @@ interrupted at any point: the next leader starts it again.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 
 from ...base.errors import CommandInvalid
 from ...base.logs import get_logger
@@ -17,10 +17,10 @@ from ...outbox.state.codec import Command, digest, encode, with_metadata
 from ...outbox.state.command_state import CommandState
 from ...raft.node.loop import RaftLoop
 from .cancellations import Cancellations
-from .endings import Ending, decode
+from .ending_rows import decode
 from .restoration import Reading, Restoration, RowTrace
 from .rows import command_of, notes_of
-from .table import CANCELLED, NOT_DELETED, Kept, Table, run_on
+from .table import BATCH_ROWS, CANCELLED, NOT_DELETED, Kept, Table, run_on
 
 _LOG = get_logger("fencepost.sources")
 
@@ -46,8 +46,10 @@ class KeptRows:
         Runs on the relay's thread, and returns only when the other sources have been read too. The result is the number
         of deleted rows that the log now has.
         """
-        node_loop, recovered, last = self._loop.event_loop, 0, None
-        reading, blocked = Reading(endings=await _read_endings(table, since)), set[tuple[str, str]]()
+        node_loop, restoration, recovered, last = self._loop.event_loop, self._restoration, 0, None
+        reading, blocked = Reading(), set[tuple[str, str]]()
+        await run_on(node_loop, restoration.begin)
+        await self._read_endings(table, since, plain=False)
         while page := await table.kept(since, offered, last):
             last, commands = page[-1], list[Kept]()
             for kept in page:
@@ -57,48 +59,61 @@ class KeptRows:
                 if not row.is_cancellation:
                     commands.append(kept)
                     reading.rows.setdefault(name, []).append(RowTrace(row.id, kept.serial, row.created_s))
-            lost = await run_on(node_loop, self._enter, commands, blocked, reading.endings)
-            recovered += sum(each.serial != NOT_DELETED for each in page) - lost
-        await run_on(node_loop, self._restoration.complete, self._source, reading, self._cancellations)
+            await run_on(node_loop, self._enter, commands, blocked, reading)
+            recovered += sum(each.serial != NOT_DELETED for each in page)
+        await run_on(node_loop, restoration.entered, self._source, reading)
+        await self._read_endings(table, since, plain=True)
+        recovered -= await run_on(node_loop, restoration.complete, reading, self._cancellations)
         # The cancellations that are still in the outbox table must also take effect before the first dispatch.
         waiting = notes_of(self._source, await table.cancellations(again=True))
         await run_on(node_loop, self._cancellations.repeat, waiting)
         _LOG.warning("kept_rows_read", source=self._source, rows=recovered)
         return recovered
 
-    async def _enter(self, rows: Sequence[Kept], blocked: set[tuple[str, str]], endings: Mapping[str, Ending]) -> int:
-        """Commit the rows' commands, ignoring the backlog limits. Returns how many deleted rows the log has refused.
+    async def _read_endings(self, table: Table, since: int, *, plain: bool) -> None:
+        """Pass on the endings that were stored after the stamp ``since`` was issued."""
+        # While serials are ahead of cluster time, an ending's serial follows the stored stamp, which may be older.
+        after = max(since - SECOND // 1000, 0)
+        while page := await table.endings(after):
+            after, endings = page[-1][0], [each for _, text in page for each in decode(text, plain=plain)]
+            for first in range(0, len(endings), BATCH_ROWS):
+                await run_on(self._loop.event_loop, self._restoration.add, endings[first : first + BATCH_ROWS])
+
+    async def _enter(self, rows: Sequence[Kept], blocked: set[tuple[str, str]], reading: Reading) -> None:
+        """Commit the rows' commands, ignoring the backlog limits.
 
         ``blocked`` collects each (resource, lane) with a refused row in the outbox table, which later rows wait for.
         """
-        commands, lost = dict[str, Command](), 0
+        commands = dict[str, Command]()
         for kept in rows:
             row, deleted = kept.row, kept.serial != NOT_DELETED
             if not deleted and row.lane and (row.resource, row.lane) in blocked:
                 continue
+            if row.operation_id in self._restoration.forgotten:
+                continue  # It would end again, and get a second follow-up.
             if self._service.is_archived(row.operation_id):
                 await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
-            command = self._command(kept, endings.get(row.operation_id))
+            command = self._command(kept)
             refused = command is not None and (
                 self._service.refusal(command) is not None
                 or commands.setdefault(row.operation_id, command)[:5] != command[:5]
             )
             # An invalid row does not count as lost, because a relay deletes such a row only if it was cancelled.
-            lost += deleted and refused
+            if deleted and refused and command:
+                reading.refused.append((row.operation_id, digest(command)))
             if not deleted and (refused or command is None):
                 blocked.add((row.resource, row.lane))
         await self._restoration.commit(*commands.values())
-        # A command with a kept ending is marked later, if at all. A mark now could report it as in doubt.
-        await self._restoration.mark([name for name in commands if name not in endings])
-        return lost
+        await self._restoration.mark(list(commands))
 
-    def _command(self, kept: Kept, ending: Ending | None) -> Command | None:
+    def _command(self, kept: Kept) -> Command | None:
         try:
             command = command_of(kept.row)
         except CommandInvalid:
             return None
         deadline_ns = command.deadline_ns
-        if ending and ending.state in (CommandState.FAILED, CommandState.DEAD) and ending.digest == digest(command):
+        ending = self._restoration.endings.find(command.operation_id, digest(command)) if deadline_ns else None
+        if ending and ending.state in (CommandState.FAILED, CommandState.DEAD):
             # No outcome can be recorded after a deadline. Only a redrive runs this command, and that drops it anyway.
             deadline_ns = 0
         # The horizon must count from when the row was written, so that time becomes the command's not-before time.
@@ -107,15 +122,3 @@ class KeptRows:
         due = Command(*command[:5], max(command.not_before_ns, since_ns), deadline_ns)
         command = with_metadata(due, command.metadata or None)
         return command if len(encode(command)) <= self._loop.raft.options.entry_bytes_max else None
-
-
-async def _read_endings(table: Table, since: int) -> dict[str, Ending]:
-    """The latest ending of each command, of the endings that were stored after the stamp ``since`` was issued."""
-    # While serials are ahead of cluster time, an ending's serial follows the stored stamp, which may be a little older.
-    endings, after = dict[str, Ending](), max(since - SECOND // 1000, 0)
-    while page := await table.endings(after):
-        after = page[-1][0]
-        for ending in (each for _, text in page for each in decode(text)):
-            if endings.get(ending.id, ending).order <= ending.order:
-                endings[ending.id] = ending
-    return endings

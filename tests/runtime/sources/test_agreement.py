@@ -296,6 +296,7 @@ async def test_kept_cancellation_is_definite_only_if_it_came_before_the_command_
             await cancel(shop, name)
         await reaches(shop, "late", "succeeded")
         await cancel(shop, "late")
+    shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
     await restore(shop)
     async with shop.node(KEEP, define=define):
         for name, state in {"in-backup": "cancelled", "kept": "cancelled", "late": "in-doubt"}.items():
@@ -411,7 +412,7 @@ async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatc
 
     async def fail_before_the_mark(self, *entries):
         await commit(self, *entries)
-        if failures and failures.pop():
+        if entries and failures and failures.pop():
             raise ResourceUnavailable("interrupted")
 
     async def delete_nothing(*_):
@@ -437,6 +438,7 @@ async def test_kept_rows_are_read_before_anything_is_dispatched(shop, monkeypatc
     monkeypatch.setattr(Exchange, "settle", settle)
     shop.insert(0, operation_id="new", **mail)
     shop.charged.clear()
+    shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
     await restore(shop)
     async with shop.node(KEEP, define=define):
         states = {"new": "succeeded", "step-3": "succeeded", "disputed": "cancelled", "renewal": "committed"}
@@ -458,6 +460,7 @@ async def test_restore_waits_for_kept_rows_and_counts_those_that_were_pruned(sho
     async with shop.node(KEEP):
         shop.fill(1200, lane="")
         await eventually_async(lambda: not shop.errors())
+    shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
     await restore(shop)
     shop.charged.clear()
     shop.execute("ALTER TABLE fencepost_source RENAME TO hidden")
@@ -486,6 +489,7 @@ async def test_ledger_recognises_kept_rows_that_the_cluster_had_forgotten(shop, 
         for name in "abcde":
             await book(name)
         assert node._started.server.machine.forgotten
+    shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
     await restore(shop)
     async with shop.node(KEEP + books):
         await book("f")

@@ -12,9 +12,10 @@ import pytest
 
 from fencepost import Command, Permanent, Retry, Retryable, Wait
 from fencepost.base.errors import FencepostError, NotFound, StaleLeader
-from fencepost.runtime.sources import coordinator, endings
+from fencepost.runtime.sources import coordinator, ending_rows, endings
 from fencepost.runtime.sources.agreement import exchange
-from fencepost.runtime.sources.endings import EndingKeeper, decode
+from fencepost.runtime.sources.ending_rows import decode
+from fencepost.runtime.sources.endings import EndingKeeper
 from fencepost.runtime.sources.table import Owner, TableChanged
 
 from ...cli.running import run
@@ -86,7 +87,7 @@ class Bank:
 
     def kept(self):
         rows = self.shop.execute("SELECT endings FROM fencepost_endings ORDER BY serial").fetchall()
-        return {each.id: each.state for (text,) in rows for each in decode(text)}
+        return {each.id: each.state for (text,) in rows for each in decode(text, plain=False)}
 
     async def findings(self):
         return (await self.shop.client.status()).findings
@@ -138,7 +139,7 @@ async def test_commands_get_their_endings_back_and_the_others_run(bank, guarante
             others = dict.fromkeys(("fail_redriven", "waiting"), "succeeded" if guarantee == "keyed" else "in-doubt")
             await bank.reach(**ended, **others)
             await bank.shop.status(state="active")
-            assert sorted(bank.calls) == (list(others) if guarantee == "keyed" else [])
+            assert sorted(bank.calls) == (list(others) if (guarantee, incarnation) == ("keyed", "2") else [])
             assert "no funds: 5 €" in (await bank.shop.client.get("fail")).error
             assert not [each for each in await bank.findings() if each.cause == "disagreement"]
             with pytest.raises(FencepostError, match="its cancellation was requested"):
@@ -158,14 +159,14 @@ async def test_failure_is_kept_for_commands_that_were_running_in_the_backup_or_a
         bank.may_answer = True
         await bank.take("fail_kept", lane="a", deadline=after(minutes=9))
         await bank.take("behind", lane="a")
-        await bank.reach(behind="succeeded")
-    assert "behind" not in bank.kept()
+        await eventually_async(lambda: len(bank.reports) == 4)
     await bank.restore()
     set_clock(monkeypatch, 0.2)
     async with bank.node():
         await bank.reach(fail_running="failed", fail_overdue="failed", fail_kept="failed", behind="succeeded")
-        await eventually_async(lambda: ("fail_kept", "failed") in bank.reports)
-    assert (bank.calls, [state for name, state in bank.reports if name == "fail_kept"]) == (["behind"], ["failed"])
+        await bank.take("next")
+        await eventually_async(lambda: ("next", "succeeded") in bank.reports)
+    assert (bank.calls, bank.reports) == (["next"], [("next", "succeeded")])
 
 
 async def test_request_to_cancel_a_running_command_puts_it_in_doubt(bank, monkeypatch):
@@ -190,7 +191,7 @@ async def test_endings_of_an_outage_are_found_again_even_in_the_archive(bank, mo
         return False
 
     monkeypatch.setattr(endings, "UNWRITTEN_MAX", 2)
-    monkeypatch.setattr(endings, "ROW_CHARACTERS", 300)
+    monkeypatch.setattr(ending_rows, "ROW_CHARACTERS", 300)
     monkeypatch.setattr(coordinator, "LAST_STAMP_S", 0.1)
     expected = {f"fail{number}": "failed" for number in range(20)} | {"dead": "dead"}
     with monkeypatch.context() as outage:
@@ -347,6 +348,7 @@ async def test_restore_under_a_late_clock_uses_the_time_of_the_stamp(bank, monke
     async with bank.node(KEEP * keeps):
         await bank.reach(**dict.fromkeys(names, "succeeded"))
     set_clock(monkeypatch, 0)
+    bank.shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
     await bank.restore()
     async with bank.node(KEEP * keeps):
         await bank.reach(**dict.fromkeys(names, "in-doubt"), later="committed")
