@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, NamedTuple, cast
 
+from ..base.errors import ResourceUnavailable
 from ..base.token import FencingToken
 from .resource import Attempt, Found, Resource
 
@@ -16,6 +17,10 @@ class Success(NamedTuple):
     lane: str
     incarnation: int
     position: int
+
+
+class Occupied(ResourceUnavailable):
+    """Handlers are using all of a ledger's connections, so nothing was tried. This is not an outage: ask again."""
 
 
 class Capabilities:

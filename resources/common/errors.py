@@ -8,6 +8,11 @@ from contextlib import contextmanager
 from typing import Any
 
 from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
+from ...outbox.capabilities import Occupied
+
+
+class OtherServer(ResourceUnavailable):
+    """A ledger's transaction is on another server than the one that its leader has checked."""
 
 
 def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
@@ -15,11 +20,25 @@ def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome =
     return ResourceUnavailable(f"resource {resource!r}: {why}", next_step=next_step, outcome=outcome)
 
 
+def check_server(resource: str, found: str, wanted: str) -> None:
+    """Raise :class:`OtherServer` unless ``wanted`` is empty or was found."""
+    if wanted and found != wanted:
+        why = f"its database answers from server {found}, but server {wanted} was checked"
+        raise other_server(f"resource {resource!r}: {why}")
+
+
+def other_server(message: str, outcome: Outcome = Outcome.RETRY) -> OtherServer:
+    step = "none needed after a failover or a restart; if this lasts, let every connection lead to the same primary"
+    return OtherServer(message, next_step=step, outcome=outcome)
+
+
 @contextmanager
 def as_outage() -> Iterator[None]:
     """Report each error of a call that only reads as :class:`ResourceUnavailable`, such as a missing database."""
     try:
         yield
+    except Occupied:
+        raise
     except FencepostError as error:
         raise ResourceUnavailable(error.message, next_step=error.next_step, outcome=Outcome.RETRY) from error
 

@@ -151,7 +151,7 @@ class PostgresResource(LedgerAdapter):
             return singly.outcomes
 
     async def query(self, attempt: Attempt) -> Answered:
-        row = await self._fetch_row(tables.QUERY, self.name, attempt.operation_id, attempt.lane)
+        row = await self._fetch_row(tables.QUERY, self.name, attempt.operation_id, attempt.lane, server=attempt._server)
         stored, newest = fence_in(self.name, row)
         self._claimed.check(stored, newest)
         claimed = self._claimed.held(stored)
@@ -160,11 +160,14 @@ class PostgresResource(LedgerAdapter):
         known = None if row["digest"] is None else Known(row["digest"], row["result"])
         if known:
             # A commit whose wait for a synchronous standby was cancelled is visible. Locking a row makes us wait too.
-            await self._fetch_row(f"{tables.READ_FENCE} FOR SHARE", self.name)
+            await self._fetch_row(f"{tables.READ_FENCE} FOR SHARE", self.name, server=attempt._server)
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
+    async def _find_server(self, left: str = "") -> str:
+        return await self._reader.find_server(left)
+
     async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
-        rows = await self._reader.find_missing(successes)
+        rows = await self._reader.find_missing(successes, server)
         return judge_successes(successes, rows, self._cluster_id, self._claimed.token)
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
@@ -184,8 +187,10 @@ class PostgresResource(LedgerAdapter):
     async def _read_fence(self) -> StoredFence | None:
         return fence_in(self.name, await self._fetch_row(tables.READ_FENCE, self.name))[0]
 
-    async def _fetch_row(self, statement: str, *parameters: Any) -> Any:
+    async def _fetch_row(self, statement: str, *parameters: Any, server: str = "") -> Any:
         async with self._lock, self._connection.transaction() as connection:
+            if server:
+                self._connection.confirm_server(await connection.fetchval(tables.READ_SERVER), server)
             return await connection.fetchrow(statement, *parameters)
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
@@ -296,7 +301,7 @@ class PostgresResource(LedgerAdapter):
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
                 if claiming:
                     await connection.execute(tables.ADVANCE_SEQUENCES)
-                stored, newest = await self._locked_fence(connection, lock)
+                stored, newest = await self._locked_fence(connection, lock, attempts)
                 self._claimed.check(stored, newest, claiming=claiming)
                 try:
                     await self._pass_fence(connection, stored, token, holder)
@@ -310,13 +315,18 @@ class PostgresResource(LedgerAdapter):
 
     # -- the parts of the transaction --------------------------------------------------------------
 
-    async def _locked_fence(self, connection: Session, lock: str = tables.LOCK_FENCE) -> tuple[StoredFence | None, int]:
+    async def _locked_fence(
+        self, connection: Session, lock: str = tables.LOCK_FENCE, attempts: Sequence[Attempt] = ()
+    ) -> tuple[StoredFence | None, int]:
         """The fence, locked until the transaction ends, and the sequence number of the newest record."""
         row = await connection.fetchrow(lock, self.name)
         if row is None:
             # There is no row to lock yet, so an advisory lock serialises the first claims.
             await connection.execute(tables.LOCK_FIRST_FENCE, self.name)
             row = await connection.fetchrow(lock, self.name)
+        found = (row or await connection.fetchrow(tables.READ_SERVER))["server"]
+        for wanted in {each._server for each in attempts} or [""]:
+            self._connection.confirm_server(found, wanted)
         return fence_in(self.name, row)
 
     async def _pass_fence(

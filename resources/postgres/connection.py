@@ -19,7 +19,7 @@ from typing import Any
 
 from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
-from ..common.errors import library, misconfigured, unavailable
+from ..common.errors import OtherServer, check_server, library, misconfigured, unavailable
 from ..common.server_url import place_of
 from ..common.sql.ledger import BatchRefused
 from ..common.tls import TlsFiles
@@ -35,6 +35,7 @@ from .errors import (
     sqlstate,
 )
 from .read_only import check_writable
+from .server import SERVER
 from .tables import BEGIN, DURABLE
 from .url import UnusableUrl
 
@@ -136,6 +137,8 @@ class PostgresConnection:
         """The settings from :meth:`_optional_settings` that this server supports."""
         self._lock_timed_out = False
         self.sessions_opened = 0
+        self.server = ""
+        """The server that was seen last. A pooler can lead the next transaction to another one."""
         self.place = place_of(url)
         """Where the database is, without the password."""
         self.shortfall = ""
@@ -236,8 +239,9 @@ class PostgresConnection:
         self._read_only_role, sees_server = await check_writable(connection, may_override=may_override)
         row = await connection.fetchrow(
             "SELECT current_setting('fsync') AS fsync, current_setting('full_page_writes') AS full_page_writes, "
-            "current_setting('enable_seqscan') AS enable_seqscan, pg_backend_pid() AS pid"
+            f"current_setting('enable_seqscan') AS enable_seqscan, pg_backend_pid() AS pid, {SERVER} AS server"
         )
+        self.server = row["server"]
         self._supported = {}
         for name, value in self._optional_settings().items():
             with contextlib.suppress(
@@ -351,6 +355,15 @@ class PostgresConnection:
             next_step=next_step_for(error),
             outcome=outcome,
         )
+
+    def confirm_server(self, found: str, wanted: str) -> None:
+        """Note the server of the open transaction. Raises :class:`OtherServer`, and then connects anew next time."""
+        self.server = found
+        try:
+            check_server(self._name, found, wanted)
+        except OtherServer:
+            self.drop()
+            raise
 
     def drop(self) -> None:
         session, self._session = self._session, None

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from ...base.errors import FencepostError
 from ...outbox.capabilities import Success
@@ -13,6 +14,9 @@ from ..common.errors import as_outage
 from ..common.sql.successes import check_primary, ids_of, lanes_of
 from . import tables
 from .connection import PostgresConnection
+from .server import SERVER
+
+T = TypeVar("T")
 
 
 class LedgerReader:
@@ -26,23 +30,43 @@ class LedgerReader:
         self._writer, self._writer_lock = writer, writer_lock
         self._writer_session = 0
 
-    async def find_missing(self, successes: Sequence[Success]) -> Any:
-        """The rows of ``FIND_MISSING``, or None if there is no ledger. Raises :class:`ResourceUnavailable`."""
+    async def find_server(self, left: str) -> str:
+        """The server to which the address leads now. Connections to any other one are dropped, even during a batch."""
+        for each in (self._spare, self._writer):
+            if each.server == left:
+                each.drop()
+        server = await self._ask(self._read_server, anew=True)
+        if self._writer.server != server:
+            self._writer.drop()
+        return server
+
+    async def find_missing(self, successes: Sequence[Success], server: str) -> Any:
+        """The rows of ``FIND_MISSING``, or None if there is no ledger."""
+        return await self._ask(partial(self._read_missing, successes, server))
+
+    async def _ask(self, read: Callable[[PostgresConnection], Awaitable[T]], *, anew: bool = False) -> T:
+        """Raises only :class:`ResourceUnavailable`."""
         async with self._spare_lock:
-            if self._writer_session != self._writer.sessions_opened:
+            if anew or self._writer_session != self._writer.sessions_opened:
                 # The writer has reconnected, perhaps to a new primary, while the old primary may still be running.
                 self._writer_session = self._writer.sessions_opened
                 self._spare.drop()
             with suppress(FencepostError):
-                return await self._read(self._spare, successes)
+                return await read(self._spare)
             # The spare connection has died, or the role may open no second connection.
             with as_outage():
                 async with self._writer_lock:
-                    return await self._read(self._writer, successes)
+                    return await read(self._writer)
 
-    async def _read(self, connection: PostgresConnection, successes: Sequence[Success]) -> Any:
+    async def _read_server(self, connection: PostgresConnection) -> str:
         async with connection.transaction() as session:
-            read_only, has_ledger, *_ = await session.fetchrow(tables.BEFORE_FIND_MISSING)
+            connection.server = str(await session.fetchval(tables.READ_SERVER))
+        return connection.server
+
+    async def _read_missing(self, successes: Sequence[Success], server: str, connection: PostgresConnection) -> Any:
+        async with connection.transaction() as session:
+            read_only, has_ledger, *_, found = await session.fetchrow(f"{tables.BEFORE_FIND_MISSING}, {SERVER}")
+            connection.confirm_server(found, server)
             if read_only:
                 connection.drop()  # The next connection looks for the primary.
             check_primary(self._name, read_only)

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from .guard_tables import PASS
 from .sequences import catch_up, follow_replication
+from .server import SERVER
 
 
 class Dedupe(StrEnum):
@@ -149,8 +150,9 @@ ONLY_BY_INDEX = "set_config('enable_seqscan', 'off', true)"
 
 READ_NEWEST = "SELECT accepted FROM fencepost.operations WHERE resource = $1 ORDER BY accepted DESC LIMIT 1"
 _NEWEST = f"coalesce(({READ_NEWEST}), 0) AS newest"
+READ_SERVER = f"SELECT {SERVER} AS server"
 READ_FENCE = "SELECT cluster, incarnation, term, holder, 0 FROM fencepost.fence WHERE resource = $1"
-LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
+LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {SERVER} AS server, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
 """Locks the fence row, and marks the transaction as fenced so that guard triggers let its writes through.
 

@@ -51,6 +51,9 @@ class TransactionStep(Protocol):
     async def run(self, call: Call) -> AttemptOutcome:
         """Open it, await ``call.invoke(connection)``, advance to ``COMMITTING``, and commit. Runs inside the hooks."""
 
+    def ended(self) -> None:
+        """The call has really ended, and uses no connection any more. Runs on any thread."""
+
     async def settle(self, end: CallEnd, ordinary: AttemptOutcome) -> AttemptOutcome:
         """After a failed call, find the outcome. ``ordinary`` is what it would be without a transaction."""
 
@@ -298,6 +301,8 @@ class Call:
         try:
             self._on_end(self, end)
         finally:
+            if self.transaction is not None:
+                self.transaction.ended()
             if end.error is not None:
                 _detach(end.error)
             if self.threads is None:

@@ -123,11 +123,16 @@ class HandlerRunner:
         return self._threads
 
     @property
+    def concurrency(self) -> int:
+        """How many handlers can run at once."""
+        return self._concurrency
+
+    @property
     def hung(self) -> str:
         """Says so if every thread is in a function whose call has timed out. Otherwise it is empty."""
-        if self.live.hung_on(self._threads) < self._concurrency:
+        if self.live.hung_on(self._threads) < self.concurrency:
             return ""
-        return f"all {self._concurrency} threads of resource {self.name!r} hang in handlers that have timed out"
+        return f"all {self.concurrency} threads of resource {self.name!r} hang in handlers that have timed out"
 
     def needs_thread(self, effect: str) -> bool:
         return not self._handlers[effect].on_loop
@@ -160,7 +165,12 @@ class HandlerRunner:
         return None if late is None else replayed(late)
 
     def begin(
-        self, leader: Leader, attempt: Attempt, timeout_s: float | None = None, start_by: StartBy = ANY_TIME
+        self,
+        leader: Leader,
+        attempt: Attempt,
+        timeout_s: float | None = None,
+        start_by: StartBy = ANY_TIME,
+        transaction: TransactionStep | None = None,
     ) -> Call:
         """Start the handler's call, to be passed to :meth:`finish`. A worker's leader may replace the timeout."""
         handler = self._handlers[attempt.effect]
@@ -169,9 +179,7 @@ class HandlerRunner:
             start_by = StartBy(attempt._start_by, PAST_DEADLINE)
         key: CallKey = "handler", attempt.operation_id
         context = self._context(leader, attempt, timeout_s)
-        return self._call(
-            key, handler, context, timeout_s, attempt.payload, start_by, self._transaction(leader, attempt)
-        )
+        return self._call(key, handler, context, timeout_s, attempt.payload, start_by, transaction)
 
     async def finish(self, call: Call) -> AttemptOutcome:
         """Wait for the attempt's outcome. Raises :class:`FenceError` if the resource has refused the leader's token."""
@@ -188,9 +196,6 @@ class HandlerRunner:
         if isinstance(outcome, FenceError):
             raise outcome
         return outcome
-
-    def _transaction(self, leader: Leader, attempt: Attempt) -> TransactionStep | None:
-        return None
 
     # -- queries and claims -------------------------------------------------------------------------
 
@@ -267,7 +272,7 @@ class HandlerRunner:
         end = await call.answer()
         if call.phase is not Phase.ENDED and self.hung:
             step = "give the handlers' own requests a timeout; restart the process if they never return"
-            self._log.error("threads_hung", resource=self.name, threads=self._concurrency, next_step=step)
+            self._log.error("threads_hung", resource=self.name, threads=self.concurrency, next_step=step)
         return end
 
     def _ended(self, key: CallKey, call: Call, end: CallEnd) -> None:

@@ -18,11 +18,11 @@ from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
-from ...outbox.capabilities import Success
+from ...outbox.capabilities import Occupied, Success
 from ...outbox.resource import WORKER_LOST, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
 from ...outbox.state.codec import OMITTED_RESULT
 from ..common.adapter import fence_of
-from ..common.errors import as_outage, unavailable
+from ..common.errors import OtherServer, as_outage, other_server, unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
 from ..common.http.client import HttpClient, uses_tls
 from ..common.http.request import NoAnswer, NotSent
@@ -110,14 +110,16 @@ class ServiceResource(HandlerAdapter):
         self._configured_batch_limit = self.batch_limit = settings.batch_limit
         """``batch_limit`` is lowered to what the workers accept, according to the last one that answered."""
         self._batch_bytes = BATCH_BYTES
-        self._rejections: dict[FencingToken, FenceError] = {}
-        """A rejection of the token that the next ``execute`` raises, because its own batch had outcomes to return."""
+        self._rejections: dict[FencingToken, FenceError | OtherServer] = {}
+        """An error that the next ``execute`` raises, because its own batch had outcomes to return."""
         self._fence_errors = protocol.REJECTIONS if self.guarantee is Guarantee.FENCED else {}
         """Any other resource has no fence at its target. Its handler has met the fence of something else, after doing
         an unknown part of its work.
         """
         self._clocks = WorkerClocks(name)
         self._workers_keep_ledger = False
+        self._left = ""
+        """The server that has lost the address of the workers' database. Every call names it, to reach them all."""
         self._answering = True
         """False after a call that no worker answered, until a worker answers again."""
         self._watcher: asyncio.Task[None] | None = None
@@ -215,13 +217,25 @@ class ServiceResource(HandlerAdapter):
         reply = await self._require("rule_out", token, holder, "done", "not_attempted", "missing", commands=[command])
         return reply.outcome == "done"
 
+    async def _find_server(self, left: str = "") -> str:
+        if not self._has_ledger:
+            return ""
+        self._left = left or self._left
+        server = (await self._look_up(find_server=True)).server
+        if not left and server == self._left:  # The address has moved back.
+            self._left = ""
+        return server
+
+    async def _look_up(self, **fields: Any) -> Reply:
+        token, holder = fence_of(self._fence) or _NOBODY
+        with as_outage():
+            return await self._require("look_up", token, holder, "done", **fields)
+
     async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         """During a deploy, an older worker may refuse the call. That counts as an outage, so the leader asks again."""
         if not self._has_ledger:
             return await super()._look_up_successes(successes)
-        token, holder = fence_of(self._fence) or _NOBODY
-        with as_outage():
-            reply = await self._require("look_up", token, holder, "done", successes=list(map(Succeeded.of, successes)))
+        reply = await self._look_up(successes=list(map(Succeeded.of, successes)), server=server)
         if len(reply.found) != len(successes):
             why = f"a worker gave {len(reply.found)} answers for {len(successes)} commands"
             raise unavailable(self.name, why, "correct the worker's reply to the action look_up")
@@ -266,8 +280,10 @@ class ServiceResource(HandlerAdapter):
             # An exception speaks for the whole batch, so it would deny the outcomes of the earlier calls.
             if not outcomes:
                 raise
-            if isinstance(error, FenceError):
-                self._rejections[token] = error
+            if isinstance(error, OtherServer) and error.outcome is Outcome.UNKNOWN:
+                outcomes[waiting[0].operation_id] = unknown(error.message)
+            if isinstance(error, FenceError | OtherServer):
+                self._rejections[token] = error if isinstance(error, FenceError) else other_server(error.message)
         return [outcomes.get(each.operation_id, BEHIND) for each in attempts]
 
     def _next_call(self, attempts: Sequence[Attempt]) -> list[Command]:
@@ -312,6 +328,12 @@ class ServiceResource(HandlerAdapter):
                 # use up the attempts of the others.
                 raise unavailable(self.name, why, _CHECK_SERVICE, Outcome.UNKNOWN) from error
             return [unknown(why)] * len(commands)
+        if refused := [each for each in reply.outcomes if each.cause == protocol.OTHER_SERVER]:
+            unconfirmed = [each for each in refused if each.outcome == "unknown"]
+            # The ledger recognises a repeat, so an unknown outcome may speak for the other commands too.
+            if whole and (unconfirmed or len(refused) == len(commands)):
+                raise _other_server((unconfirmed or refused)[0])
+            self._rejections[token] = other_server(refused[0].error)
         outcomes = []
         for command, verdict in zip(commands, reply.outcomes, strict=True):
             if rejected := verdict.outcome in self._fence_errors:
@@ -345,6 +367,8 @@ class ServiceResource(HandlerAdapter):
             raise self._unreachable(error) from error
         except NoAnswer as error:
             return unknown(f"{WORKER_LOST}: {error}")
+        if reply.cause == protocol.OTHER_SERVER:
+            raise _other_server(reply)
         return self._outcome(reply, command)
 
     def _command(self, attempt: Attempt) -> Command:
@@ -405,6 +429,8 @@ class ServiceResource(HandlerAdapter):
             reply = await self._send(action, token, holder, *commands, **fields)
         except (NotSent, NoAnswer) as error:
             raise self._unreachable(error) from error
+        if reply.cause == protocol.OCCUPIED:
+            raise Occupied(reply.error, outcome=Outcome.RETRY)
         if reply.outcome not in outcomes:
             why = _reason(reply).removeprefix(f"resource {self.name!r}: ")
             raise unavailable(self.name, why, "see the log of the workers; the call is retried, and commands wait")
@@ -433,6 +459,7 @@ class ServiceResource(HandlerAdapter):
             clock_offsets=self._clocks.offsets,
             command=commands[0] if len(commands) == 1 else None,
             commands=list(commands) if len(commands) > 1 else [],
+            left=self._left,
             **fields,
         )
         body, call_id = msgspec.json.encode(call), os.urandom(12).hex()
@@ -481,6 +508,10 @@ def _rejection(verdict: Verdict, token: FencingToken) -> FenceError:
     if verdict.outcome == "stale_leader" and verdict.fence_token:
         return stale_leader(_reason(verdict), token, verdict.fence_token.parsed())
     return protocol.REJECTIONS[verdict.outcome](_reason(verdict))
+
+
+def _other_server(verdict: Verdict) -> OtherServer:
+    return other_server(_reason(verdict), Outcome.UNKNOWN if verdict.outcome == "unknown" else Outcome.RETRY)
 
 
 def _reason(reply: Verdict) -> str:

@@ -53,6 +53,8 @@ REJECTIONS: dict[str, type[FenceError]] = {
     "wrong_cluster": WrongCluster,
 }
 
+OTHER_SERVER, OCCUPIED = "other_server", "occupied"
+
 Action = Literal[
     "describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release", "rule_out", "look_up"
 ]
@@ -112,6 +114,10 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     """The command's own deadline, if it has one, in seconds since the Unix epoch on the leader's clock."""
     digest: bytes = b""
     """Identifies the command's content in a ledger. It is sent only to workers that keep one."""
+    server: str = ""
+    """The only server on which a ledger may execute the command."""
+    redoes: str = ""
+    """Names the success whose lost effect this attempt replaces."""
 
     @classmethod
     def of(cls, attempt: Attempt, timeout_s: float | None = None) -> Command:
@@ -125,6 +131,8 @@ class Command(Struct, kw_only=True, omit_defaults=True):
             attempt=attempt.number,
             metadata=dict(attempt.metadata),
             timeout_s=timeout_s,
+            server=attempt._server,
+            redoes=attempt._redoes,
         )
         if attempt._start_by < math.inf:
             command.start_by = time.time() + attempt._start_by - time.monotonic()
@@ -147,7 +155,7 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         start_by = (
             math.inf if self.start_by is None else self.start_by + clock_offset_s - time.time() + time.monotonic()
         )
-        return AttemptWithMetadata.of((*fields, self.attempt, 0), self.metadata, start_by)
+        return AttemptWithMetadata.of((*fields, self.attempt, 0), self.metadata, start_by, self.server, self.redoes)
 
 
 class WorkerCall(Struct, kw_only=True, omit_defaults=True):
@@ -174,6 +182,12 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     """For ``release``: the cluster from which the ledger is taken."""
     successes: list[Succeeded] = []
     """For ``look_up``: the commands whose records the leader asks about."""
+    server: str = ""
+    """For ``look_up``: the only server that may answer."""
+    find_server: bool = False
+    """For ``look_up``: the leader only asks which server answers. An older worker then names none."""
+    left: str = ""
+    """A server that has lost the database's address. The worker gives up its connections to it."""
 
 
 class EffectDescription(Struct, omit_defaults=True):
@@ -201,6 +215,8 @@ class Verdict(Struct, kw_only=True, omit_defaults=True):
     """With ``done``: there was a result, but it could not be kept."""
     fence_token: Token | None = None
     """With ``stale_leader``: the higher token that the target has accepted, if the worker knows it."""
+    cause: str = ""
+    """Why a ledger was not used: :data:`OTHER_SERVER` or :data:`OCCUPIED`."""
 
 
 class Reply(Verdict, kw_only=True, omit_defaults=True):
@@ -216,6 +232,8 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
     """For ``describe``: whether the worker also answers the action ``look_up``."""
     found: list[str] = []
     """For ``look_up``: a key of :data:`FINDINGS` for each success, in their order."""
+    server: str = ""
+    """For ``look_up`` with ``find_server``."""
     fence: LedgerFence | None = None
     outcomes: list[Verdict] = []
     """For ``execute_batch``: one for each command, in their order."""

@@ -29,6 +29,7 @@ from ..config.settings import NodeConfiguration
 from ..embedding.endings import FOR_EVER, MachineResource
 from ..embedding.submitting import Submissions
 from ..sources.settings import SourceSettings
+from .database.lender import Lender
 from .database.resource import DatabaseResource
 from .database.runner import DatabaseRunner
 from .definitions import (
@@ -66,7 +67,7 @@ class OutboxResources:
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
-        self._connects: dict[str, Callable[[], Any]] = {}
+        self._connects: dict[str, PerProcess[Lender]] = {}
         self._around: list[AroundHook] = []
         self._concurrency: dict[str, int] = {}
         self._host = _Host()
@@ -178,7 +179,7 @@ class OutboxResources:
                 max_pending=max_pending,
                 max_pending_bytes=max_pending_bytes,
             )
-            self._connects[name] = connect
+            self._connects[name] = PerProcess(partial(Lender, name, connect, concurrency))
 
     def sqlite(
         self,
@@ -331,7 +332,7 @@ class OutboxResources:
 
     def _database(self, name: str) -> DatabaseRunner:
         effects = {key: python_effect(each, threads=True) for key, each in self._effects.get(name, {}).items()}
-        return DatabaseRunner(name, effects, self._connects[name], self._concurrency[name], self._around)
+        return DatabaseRunner(name, effects, self._connects[name].get(), self._around)
 
     # -- for the node -------------------------------------------------------------------------------
 

@@ -69,9 +69,12 @@ class Relay:
             writer.transport.abort()
 
 
+def relay_to(port: int) -> contextlib.AbstractAsyncContextManager[Relay]:
+    return serving(Relay(port))
+
+
 @asynccontextmanager
-async def relay_to(port: int) -> AsyncIterator[Relay]:
-    relay = Relay(port)
+async def serving(relay: Relay) -> AsyncIterator[Relay]:
     server = await asyncio.start_server(relay.accept, "127.0.0.1", 0)
     relay.port = server.sockets[0].getsockname()[1]
     try:

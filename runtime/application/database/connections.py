@@ -40,6 +40,28 @@ def is_django(connection: Any) -> bool:
     return getattr(connection, "vendor", "") in ("sqlite", "postgresql")
 
 
+def driver_finder(connection: Any, own: Callable[[], Any]) -> Callable[[], Any]:
+    """A function for any thread that returns the driver's connection, while the framework has one. It never connects.
+
+    With SQLAlchemy, ``own()`` returns its connection to the ledger, once that is known.
+    """
+    if is_django(connection):
+        from django.db import connections
+
+        wrapper = connections[connection.alias]  # The object django.db.connection differs from thread to thread.
+        return lambda: wrapper.connection
+    if not is_instance(connection, "sqlalchemy", "Session", "Connection", "AsyncSession", "AsyncConnection"):
+        return lambda: connection
+
+    def find() -> Any:
+        found = own() or getattr(connection, "sync_session", None) or getattr(connection, "sync_connection", connection)
+        if is_instance(found, "sqlalchemy", "Session"):  # An application's listener is sending the first statement.
+            [found] = {each for each, *_ in found.get_transaction()._connections.values()}
+        return found._dbapi_connection.driver_connection
+
+    return find
+
+
 def _give_back(connect: Any, connection: Any) -> Any:
     """The pools of psycopg and psycopg2 count a connection from ``getconn`` as taken, even after it was closed."""
     if is_instance(connection, "psycopg", "BaseConnection", "connection"):

@@ -8,10 +8,12 @@ from typing import Any
 
 from ....base.token import FencingToken
 from ....outbox.capabilities import Success
-from ....outbox.resource import Attempt, Fence, Found, Guarantee, StoredFence
+from ....outbox.resource import Attempt, AttemptOutcome, Fence, Found, Guarantee, StoredFence
 from ....resources.common.adapter import LocalFenceAdapter, fence_of
 from ....resources.common.errors import misconfigured
+from ....resources.common.outcomes import waits
 from ....resources.python.adapter import PythonResource
+from ....resources.python.call import Call, TransactionStep
 from ....resources.python.handler import is_async
 from ....resources.python.runner import Leader
 from .runner import DatabaseRunner
@@ -37,7 +39,8 @@ class DatabaseResource(PythonResource):
 
     async def open(self) -> None:
         """Connect, and create the ledger. Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`."""
-        await super().open()
+        self._runner.load()  # Nothing is imported, so this need not wait for a thread.
+        self._runner.start()
         await self._runner.ledger.fence()
         self.concurrency = self._runner.concurrency
 
@@ -45,6 +48,17 @@ class DatabaseResource(PythonResource):
         before = await self._runner.ledger.claim(Leader(self._cluster_id, token, holder))
         await LocalFenceAdapter.claim(self, token, holder)
         return fence_of(before)
+
+    async def _call_handler(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
+        """The handler's timeout begins once it has a slot."""
+        leader = Leader(self._cluster_id, token, holder)
+
+        def begin(transaction: TransactionStep) -> Call | AttemptOutcome:
+            return (
+                waits("") if self._is_revoked(token) else self._runner.begin(leader, attempt, transaction=transaction)
+            )
+
+        return await self._runner.execute(leader, attempt, self._timeout_s(attempt), begin)
 
     async def fence(self) -> Fence | None:
         return fence_of(await self._runner.ledger.fence())
@@ -60,9 +74,12 @@ class DatabaseResource(PythonResource):
         await self._runner.ledger.rule_out(Leader(self._cluster_id, token, holder), attempt)
         return True
 
+    async def _find_server(self, left: str = "") -> str:
+        return await self._runner.ledger.find_server(left)
+
     async def _look_up_successes(self, successes: Sequence[Success], server: str = "") -> list[Found]:
         claimed = self._fence.token if self._fence else None
-        return await self._runner.ledger.look_up_successes(self._cluster_id, claimed, successes)
+        return await self._runner.ledger.look_up_successes(self._cluster_id, claimed, successes, server)
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         return await self._runner.ledger.forget(Leader(self._cluster_id, token, holder), below, limit)

@@ -17,6 +17,7 @@ import time
 from ....outbox.resource import Attempt
 from ....resources.postgres.connection import PostgresBounds
 from ....resources.postgres.guard_tables import PASS
+from ....resources.postgres.server import SERVER
 from ....resources.postgres.tables import DURABLE, LOCK_FIRST_FENCE
 from ....resources.python.runner import Leader
 from . import roles
@@ -40,6 +41,8 @@ _PLAIN = re.compile(r"[A-Za-z0-9 _./:@#+=-]*")
 def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: float, role: str) -> list[str]:
     """Write a record without a result, if the token is the fence's, the command is new, and its lane is not past it.
 
+    An attempt that names a server gets no record on another one.
+
     The record has a statement of its own, which sees what was committed during the wait for the lock. Above READ
     COMMITTED it does not, but then a write that conflicts with such a commit fails, and the attempt is repeated.
 
@@ -50,6 +53,8 @@ def before_handler(resource: str, leader: Leader, attempt: Attempt, timeout_s: f
     settings = f"""SELECT {_IDLE.format(limit_ms)}, {PASS} AS fenced, CASE current_setting('statement_timeout')
         WHEN '0' THEN set_config('statement_timeout', '{limit_ms}', true) END"""
     record = f"{_write_record(resource, leader, attempt, b'')} {_from_fence(resource, leader)}"
+    if attempt._server:
+        record += f" AND {SERVER} = {_text(attempt._server)}"
     if attempt.lane:
         touch = f"{_write_lane(resource, attempt, 0, 0)} log_index = lanes.log_index"
         is_next = f"(incarnation, log_index) < ({leader.token.incarnation:d}, {attempt.index:d})"

@@ -26,19 +26,21 @@ class SessionWatch:
     """These two raise to refuse."""
     withhold_result: Callable[[Any], None]
     """Makes the record unfinished again. It is given the ledger's connection."""
+    own: Any = None
+    """SQLAlchemy's connection to the ledger."""
 
     def begin(self, target: Any) -> tuple[Any, Any]:
         """Enter the transaction of a session or connection. Returns it, and the driver's connection to the ledger."""
         context = (target.get_transaction() or target.begin()).__enter__()
-        self._own, self._others = target, set[Any]()
+        self.own, self._others = target, set[Any]()
         if is_instance(target, "sqlalchemy", "Session"):
-            self._own = target.connection()
+            self.own = target.connection()
             self._listen(target, "after_begin", lambda _, __, connection: self._joined(connection))
             for connection, *_ in getattr(context, "_connections", {}).values():  # A hook may have used the session.
                 self._joined(connection)
-        self._listen(self._own, "commit", self._committing)
-        self._listen(self._own, "before_cursor_execute", lambda *_: self.before_statement())
-        return context, self._own.connection.driver_connection
+        self._listen(self.own, "commit", self._committing)
+        self._listen(self.own, "before_cursor_execute", lambda *_: self.before_statement())
+        return context, self.own.connection.driver_connection
 
     def _listen(self, target: Any, name: str, listener: Callable[..., None]) -> None:
         from sqlalchemy import event
@@ -47,7 +49,7 @@ class SessionWatch:
         self.stack.callback(event.remove, target, name, listener)
 
     def _joined(self, connection: Any) -> None:
-        if connection is not self._own and connection not in self._others:
+        if connection is not self.own and connection not in self._others:
             self._others.add(connection)
             self._listen(connection, "commit", self._committing)
 
@@ -60,8 +62,8 @@ class SessionWatch:
                 for each in written:
                     if each.dialect.name == "postgresql":  # A refusal at this point still rolls everything back.
                         each.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
-                self.withhold_result(self._own)
-                self._own.connection.commit()
+                self.withhold_result(self.own)
+                self.own.connection.commit()
         except BaseException:
             connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has ended the transaction.
             raise

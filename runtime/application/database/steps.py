@@ -25,6 +25,7 @@ from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
 from ....resources.common.sql.successes import check_primary, ids_of, lanes_of
 from ....resources.postgres import guard_tables, sharing
 from ....resources.postgres import tables as postgres
+from ....resources.postgres.server import SERVER
 from ....resources.python.runner import Leader
 from ....resources.sqlite import guard
 from ....resources.sqlite import tables as sqlite
@@ -77,11 +78,20 @@ class LedgerSteps:
 
     # -- transactions without a handler ----------------------------------------------------------------
 
-    def prepare(self) -> Steps[None]:
-        """Override the application's settings, so that each statement sees the latest commits and no wait is long."""
-        if not self._sqlite:
-            yield "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ()
-            yield NO_LONG_WAITS, ()
+    def prepare(self) -> Steps[str]:
+        """Override the application's settings, so that each statement sees the latest commits and no wait is long.
+
+        Returns what :meth:`server` would.
+        """
+        if self._sqlite:
+            return ""
+        yield "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ()
+        [(*_, server)] = yield f"{NO_LONG_WAITS}, {SERVER} AS server", ()
+        return str(server)
+
+    def server(self) -> Steps[str]:
+        """The server that answers. SQLite has none."""
+        return "" if self._sqlite else str((yield postgres.READ_SERVER, ())[0][0])
 
     def install(self) -> Steps[None]:
         """Create the tables, or get the use of those that a migration has created."""

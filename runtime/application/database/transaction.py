@@ -15,17 +15,19 @@ from typing import Any, TypeVar
 from ....base.errors import ConfigurationError
 from ....base.foreign import is_instance
 from ....outbox.resource import Attempt, AttemptOutcome
+from ....resources.common.errors import OtherServer, check_server
 from ....resources.python.endings import printable
 from ....resources.python.runner import Leader
 from ....resources.sqlite.connection import primary_code
 from ...sources.drivers import Database, Steps, Work, run, run_async
 from ...sources.handler_rows import lent_to_handler
 from . import durability, roles, scripts
-from .connections import borrow, is_django, resolved
+from .connections import borrow, driver_finder, is_django, resolved
 from .scripts import MUST_NOT_COMMIT
 from .sending import send
 from .sessions import SessionWatch
 from .steps import UNFINISHED, LedgerSteps
+from .watch import Watch
 
 T = TypeVar("T")
 
@@ -35,8 +37,10 @@ _SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
 class Transaction:
     """A transaction on ``connection``. It ends with ``stack``: in a rollback after an exception, else in a commit."""
 
-    def __init__(self, resource: str, stack: AsyncExitStack, connection: Any, *, awaits: bool) -> None:
+    def __init__(self, resource: str, stack: AsyncExitStack, connection: Any, watch: Watch, *, awaits: bool) -> None:
         self.connection = connection
+        self._watch = watch
+        self._session: SessionWatch | None = None
         self._resource = resource
         self._stack = stack
         self._awaits = awaits
@@ -59,6 +63,33 @@ class Transaction:
         """No statement of the application comes before ours. With SQLAlchemy, a listener can always send one."""
         self.rolled_back = False
         """The handler's SQL has ended the transaction, so its later statements may have committed by themselves."""
+        self.refusal: OtherServer | None = None
+        """It is kept here, because the rollback or a hook may raise another exception instead."""
+        stack.callback(watch.release)
+        watch.hold(driver_finder(connection, lambda: self._session and self._session.own))
+
+    async def prepare(self, wanted: str = "", *, discards: bool = True) -> str:
+        """Begin a transaction that has no handler, and return its server. See :meth:`_confirm`."""
+        return await self._confirm(await self.run(LedgerSteps.prepare), wanted, discards=discards)
+
+    async def _confirm(self, found: str, wanted: str, *, discards: bool = True) -> str:
+        """Raise unless the server is the ``wanted`` one, if any. A connection to one that was left is discarded.
+
+        Any other connection stays, since it may be the application's only one, and lead to the new primary.
+        """
+        self._watch.answered(found)
+        try:
+            check_server(self._resource, found, wanted)
+        except OtherServer as error:
+            self.refusal = error
+        if discards and found and wanted != found == self._watch.watches.left:
+            self._watch.discard()
+            with suppress(Exception):  # A driver, and so its pool, learns of a closed socket only by using it.
+                await self.run(LedgerSteps.server)
+            raise self.refusal or ConnectionError(f"server {found} no longer has the database's address")
+        if self.refusal:
+            raise self.refusal
+        return found
 
     async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
         """Execute the statements of a method of :class:`LedgerSteps`."""
@@ -74,12 +105,18 @@ class Transaction:
         """
         self._attempt, self._role = attempt, role
         self._stack.enter_context(lent_to_handler(self._database.driver, leader.cluster_id, attempt))
-        if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
+        server = attempt._server
+        # A pool may hold dead connections after a failure. The script can wait for locks, so it would not reveal one.
+        if self._watch.expects_greeting:
+            server = await self._confirm(await self.run(LedgerSteps.server), server)
+        elif is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
         if not self.is_sqlite and await self._send(
             scripts.before_handler(self._resource, leader, attempt, timeout_s, role)
         ):
+            self._watch.answered(server)
             return None
+        await self._confirm(await self.run(LedgerSteps.server), attempt._server)
         outcome = await self.run(LedgerSteps.begin, leader, attempt)
         if not self.is_sqlite:
             ending = [scripts.ALLOW_COMMIT, scripts.NO_LONG_WAITS] if outcome else []
@@ -148,6 +185,7 @@ class Transaction:
         if is_instance(connection, "sqlalchemy", *_SQLALCHEMY):
             listeners = stack.enter_context(ExitStack())  # Those that are added later must outlast the commit too.
             watch = SessionWatch(listeners, self._require_open, self._refuse_commit_of_handler, self._withhold_result)
+            self._session = watch
             context, self._driver = await self._synchronously(watch.begin)
             stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
         elif isinstance(connection, sqlite3.Connection):
@@ -243,7 +281,7 @@ class Transaction:
 
 @asynccontextmanager
 async def transaction(
-    resource: str, connect: Callable[[], Any], *, awaits: bool, reading: bool = False
+    resource: str, connect: Callable[[], Any], watch: Watch, *, awaits: bool, reading: bool = False
 ) -> AsyncIterator[Transaction]:
     """A transaction on the connection that ``connect`` returns, which is closed or given back afterwards."""
     raised: list[BaseException] = []
@@ -253,10 +291,12 @@ async def transaction(
             raised.append(error)
 
     async with AsyncExitStack() as stack:
-        opened = Transaction(resource, stack, await borrow(stack, connect, awaits=awaits), awaits=awaits)
+        opened = Transaction(resource, stack, await borrow(stack, connect, awaits=awaits), watch, awaits=awaits)
         stack.push(remember)
         await (opened.begin_reading() if reading else opened.begin())
         stack.push(remember)
+        if opened.is_sqlite:
+            watch.release()  # It has no socket.
         yield opened
         unsynced = await opened.run(lambda _: durability.left_unsynced()) if opened.is_sqlite and not reading else ""
     if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
@@ -267,8 +307,8 @@ async def transaction(
     elif unsynced:
         durability.sync(unsynced)
     if opened.withheld:
-        async with transaction(resource, connect, awaits=awaits) as second:
-            await second.run(LedgerSteps.prepare)
+        async with transaction(resource, connect, watch, awaits=awaits) as second:
+            await second.prepare(opened.withheld[0]._server)
             await second.run(LedgerSteps.write_result, *opened.withheld)
 
 

@@ -11,6 +11,7 @@ import msgspec
 from ....base.errors import FenceError, FencepostError, ResourceUnavailable
 from ....base.forks import reset_signals_in_children
 from ....base.logs import get_logger
+from ....outbox.capabilities import Occupied
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.health.facts import Facts, ResourceFacts
 from ....outbox.health.findings import assess
@@ -69,6 +70,8 @@ class CallHandler:
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
         except FenceError as error:
             reply = Reply(**msgspec.structs.asdict(rejection_of(error)))
+        except Occupied as error:
+            reply = Reply(outcome="unknown", error=explained(error), cause=protocol.OCCUPIED)
         except FencepostError as error:
             reply = Reply(outcome="unknown", error=explained(error))
             _LOG.warning("call_failed", error=reply.error)
@@ -130,6 +133,8 @@ class CallHandler:
             outcome = "not_attempted" if call.action == "claim" else "missing"
             return Reply(outcome=outcome, error=f"the service has no resource {call.resource!r}")
         leader = Leader(call.cluster_id, call.token.parsed(), call.holder)
+        if isinstance(runner, DatabaseRunner):
+            runner.ledger.note_left(call.left)
         if call.action == "claim":
             if not runner.has_claim_hook:
                 return Reply(outcome="missing")
@@ -186,9 +191,11 @@ async def _of_ledger(runner: DatabaseRunner, leader: Leader, call: WorkerCall) -
         stored = await runner.ledger.fence()
         fence = stored and protocol.LedgerFence(stored.cluster, protocol.Token.of(stored.token), stored.holder)
         return Reply(outcome="done", fence=fence)
+    if call.action == "look_up" and call.find_server:
+        return Reply(outcome="done", server=await runner.ledger.find_server(call.left))
     if call.action == "look_up":
         successes = [each.parsed() for each in call.successes]
-        found = await runner.ledger.look_up_successes(leader.cluster_id, leader.token, successes)
+        found = await runner.ledger.look_up_successes(leader.cluster_id, leader.token, successes, call.server)
         return Reply(outcome="done", found=[_FINDINGS[each] for each in found])
     if call.action == "forget":
         result = await runner.ledger.forget(leader, call.below, call.limit)

@@ -10,15 +10,17 @@ from typing import NamedTuple
 
 import msgspec
 
-from ....base.errors import FenceError, FencepostError, StaleLeader
+from ....base.errors import FenceError, FencepostError, Outcome, StaleLeader
 from ....outbox.dispatch.calls.batch import storable
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ....outbox.state.codec import OMITTED_RESULT
+from ....resources.common.errors import OtherServer
 from ....resources.common.outcomes import waits
-from ....resources.python.call import Call, StartBy
+from ....resources.python.call import Call, StartBy, TransactionStep
 from ....resources.python.runner import HandlerRunner, Leader
 from ....resources.service import protocol
 from ....resources.service.protocol import Verdict
+from ..database.runner import DatabaseRunner
 
 TOO_LATE = waits("the worker did not start the handler, because the call had waited for half of its timeout")
 
@@ -45,12 +47,14 @@ class Job(NamedTuple):
 async def execute_all(runner: HandlerRunner, leader: Leader, jobs: Sequence[Job]) -> list[Verdict]:
     """Run the jobs, and return a verdict for each in their order."""
     hung = runner.hung if any(runner.needs_thread(job.attempt.effect) for job in jobs) else ""
+    needs_slots = isinstance(runner, DatabaseRunner)
     begun = [
-        None if runner.has_earlier_call(leader, job.attempt) else _begin(runner, leader, job, hung) for job in jobs
+        None if needs_slots or runner.has_earlier_call(leader, job.attempt) else _begin(runner, leader, job, hung)
+        for job in jobs
     ]
     try:
-        if len(jobs) > 1 and any(each is None or (isinstance(each, Call) and each.transaction) for each in begun):
-            # These may wait for an earlier call or for their ledger, and such waits must not add up.
+        if len(jobs) > 1 and None in begun:
+            # These may wait for an earlier call, a slot or their ledger, and such waits must not add up.
             return await asyncio.gather(*map(partial(_finish, runner, leader), jobs, begun))
         # Each call runs and times out by itself, so awaiting them in turn loses no time and needs no tasks. The last
         # one comes first, because the others have usually ended by then, and need not wake the loop.
@@ -75,21 +79,34 @@ def explained(error: FencepostError) -> str:
     return storable(f"{error.message}; {error.next_step}" if error.next_step else error.message)
 
 
-def _begin(runner: HandlerRunner, leader: Leader, job: Job, hung: str) -> Call | AttemptOutcome:
+def _begin(
+    runner: HandlerRunner, leader: Leader, job: Job, hung: str, transaction: TransactionStep | None = None
+) -> Call | AttemptOutcome:
     if time.monotonic() > (start_by := job.start_by):
         return TOO_LATE
     if hung and runner.needs_thread(job.attempt.effect):
         return waits(hung)  # Answer at once, so that the leader can try another worker.
-    return runner.begin(leader, job.attempt, job.left_s(), StartBy(start_by, TOO_LATE.error))
+    return runner.begin(leader, job.attempt, job.left_s(), StartBy(start_by, TOO_LATE.error), transaction)
+
+
+async def _wait_and_run(runner: HandlerRunner, leader: Leader, job: Job) -> Call | AttemptOutcome:
+    if earlier := await runner.earlier_outcome(leader, job.attempt, job.left_s()):
+        return earlier
+    if not isinstance(runner, DatabaseRunner):
+        return _begin(runner, leader, job, runner.hung)
+    if hung := runner.hung:
+        return waits(hung)
+    wait_s = job.start_by - time.monotonic()
+    return await runner.execute(leader, job.attempt, wait_s, partial(_begin, runner, leader, job, ""))
 
 
 async def _finish(runner: HandlerRunner, leader: Leader, job: Job, call: Call | AttemptOutcome | None) -> Verdict:
-    if call is None:
-        call = await runner.earlier_outcome(leader, job.attempt, job.left_s()) or _begin(
-            runner, leader, job, runner.hung
-        )
     try:
+        call = call or await _wait_and_run(runner, leader, job)
         outcome = await runner.finish(call) if isinstance(call, Call) else call
+    except OtherServer as error:
+        word = "unknown" if error.outcome is Outcome.UNKNOWN else "not_attempted"
+        return Verdict(outcome=word, error=storable(error.message), cause=protocol.OTHER_SERVER)
     except FenceError as error:
         return rejection_of(error)
     except FencepostError as error:  # The handler's database cannot be used, and nothing was applied.

@@ -2,7 +2,8 @@
 
 import inspect
 import sqlite3
-from contextlib import closing
+import threading
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 
 import pytest
@@ -98,6 +99,8 @@ def handler_of(script, *, awaits):
 
 
 class Bank:
+    concurrency, refusals = 8, 0
+
     def __init__(self, path, server=None, stack=None):
         self.path, self.server, self.stack = path, server, stack
         self.url = server.url if server else ""
@@ -135,6 +138,40 @@ class Bank:
             return self._sqlalchemy(*driver.partition("+")[::2], options)
         module = pytest.importorskip(driver.removeprefix("async-"))
         return partial((module.AsyncConnection if driver == "async-psycopg" else module).connect, self.url, **options)
+
+    def limited(self, size):
+        """``connect`` as a pool of exactly this size. It counts in ``refusals`` how often it has run out."""
+        connect, free = self.connect, threading.Semaphore(size)
+
+        @contextmanager
+        def counted():
+            if not free.acquire(blocking=False):
+                self.refusals += 1
+                raise OSError("the pool is exhausted")
+            try:
+                yield
+            finally:
+                free.release()
+
+        @contextmanager
+        def lend():
+            with counted(), ExitStack() as stack:
+                if not hasattr(made := connect(), "close"):
+                    made = stack.enter_context(made)
+                elif self.driver != "django":
+                    stack.callback(made.close)
+                yield made
+
+        @asynccontextmanager
+        async def lend_async():
+            with counted():
+                connection = await made if inspect.isawaitable(made := connect()) else made
+                try:
+                    yield connection
+                finally:
+                    await connection.close()
+
+        return lend_async if self.awaits else lend
 
     def _sqlite3(self):
         connection = sqlite3.connect(self.path)
@@ -174,7 +211,7 @@ class Bank:
 
     def outbox(self, script=pay, *, outbox=None, **options):
         outbox = outbox or Outbox()
-        outbox.database("db", connect=self.connect)
+        outbox.database("db", connect=self.connect, concurrency=self.concurrency)
         self.effect = outbox.effect("pay", resource="db", **options)(handler_of(script, awaits=self.awaits))
         return outbox
 
@@ -188,8 +225,8 @@ class Bank:
         return resource
 
 
-async def through_worker(bank, **options):
-    worker = bank.stack.enter_context(closing(Worker(bank.outbox(), secret=SECRET)))
+async def through_worker(bank, script=pay, **options):
+    worker = bank.stack.enter_context(closing(Worker(bank.outbox(script), secret=SECRET)))
     url = await bank.stack.enter_async_context(served(worker.asgi()))
     settings = {"url": url, "effects": {"pay": ServiceEffect()}, "guarantee_name": "fenced", "secret": SECRET}
     resource = make_adapter(ServiceResource, "db", **settings, **options)

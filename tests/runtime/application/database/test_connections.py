@@ -12,6 +12,7 @@ import pytest
 from fencepost import ConfigurationError, Outbox, ResourceUnavailable
 from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.runtime.application.database import durability, ledger
+from fencepost.runtime.application.database.lender import Lender
 
 from ....servers.postgres import login_role
 from .support import Bank, attempt, elsewhere, execute, outcome_of, pay, single, using
@@ -59,7 +60,7 @@ async def test_a_stop_lets_the_ledger_finish_opening_its_connection(tmp_path, mo
 
     url = f"sqlite+aiosqlite:///{tmp_path}/app.db"
     engine = create_async_engine(url, poolclass=NullPool, connect_args={"factory": Watched})
-    reading = asyncio.create_task(ledger.DatabaseLedger("shop", engine.connect, 1, awaits=True).fence())
+    reading = asyncio.create_task(ledger.DatabaseLedger("shop", Lender("shop", engine.connect, 1), awaits=True).fence())
     await asyncio.wait([reading])
     assert (reading.cancelled(), events) == (True, ["opened", "closed"] * 2)
 

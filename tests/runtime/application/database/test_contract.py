@@ -7,16 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from fencepost import Permanent
+from fencepost import Outbox, Permanent
 from fencepost.jepsen.contracts.cells import CELLS
 from fencepost.runtime.application import database
 from fencepost.testing import World, effect_contract
 
-from .support import DRIVERS, pay, using
+from .support import DRIVERS, handler_of, pay, using
 
 STEPS = int(os.environ.get("CONTRACT_STEPS", "2"))
 """At how many lines each cell interrupts a node, or 0 for all. Unless it is set, only sqlite3 runs those cells."""
 LONG = "CONTRACT_STEPS" in os.environ
+CONCURRENCY = 2
 
 
 def refusing(context, payload, connection):
@@ -44,7 +45,11 @@ class BankWorld(World):
                 connection.executescript(f"BEGIN; {';'.join(statements)}; COMMIT")
 
     def node(self, cluster="cluster"):
-        return self.bank.outbox(refusing)._definition("db", cluster).resource
+        """Each node has a pool of exactly ``concurrency`` connections."""
+        outbox = Outbox()
+        outbox.database("db", connect=self.bank.limited(CONCURRENCY if self.bank.url else 1), concurrency=CONCURRENCY)
+        outbox.effect("pay", resource="db")(handler_of(refusing, awaits=self.bank.awaits))
+        return outbox._definition("db", cluster).resource
 
     def foreign(self):
         return self.node("another")
@@ -78,3 +83,4 @@ async def test_a_database_holds_the_contract_of_a_fenced_resource(bank):
     report = effect_contract(lambda: BankWorld(bank), "fenced", **options)
     report.check()
     assert [each.name for each in report.cells if each.verdict != "held"] == []
+    assert bank.refusals == 0

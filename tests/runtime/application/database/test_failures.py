@@ -478,7 +478,6 @@ async def test_connections_that_django_keeps_are_closed_when_their_threads_end(b
     connections.settings["bank"]["CONN_MAX_AGE"] = 600
     resource = await bank.resource()
     assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.SUCCEEDED
-    assert len(set(used)) > 1, "the claim and the handler have separate threads"
     assert all(each.connection for each in used)
     await resource.close()
     await eventually_async(lambda: not any(each.connection for each in used))

@@ -140,8 +140,8 @@ async def test_a_role_that_may_open_only_one_connection_gets_an_answer(bank):
         assert await found(await apply(await as_kind(bank), "a"), "ab") == "applied not-applied"
 
 
-@using("sqlite:sqlite3", "sqlite:django", "sqlite:session", "postgres:psycopg")
-async def test_the_lookup_does_not_wait_for_a_handler(bank):
+@using("postgres:psycopg")
+async def test_the_lookup_does_not_wait_for_a_handler_while_a_slot_is_free(bank):
     started, released = threading.Event(), threading.Event()
 
     def hanging(*arguments):

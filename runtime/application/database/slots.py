@@ -1,0 +1,111 @@
+"""Limits how many calls use the application's connections at once.
+
+A pool may have exactly ``concurrency`` connections, and ``connect`` may return the same one every time. So handlers and
+the ledger's own work share the slots and the threads, in all nodes, workers and reloads of one ``Outbox``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from weakref import WeakSet
+
+
+class Slot:
+    """It is free again when its taker has left it, and its call has really ended. Thread-safe."""
+
+    def __init__(self, slots: Slots) -> None:
+        self.has_call = False
+        self._slots = slots
+        self._loop = asyncio.get_running_loop()
+        self._is_left = self._on_thread = False
+
+    def call_begins(self, *, on_thread: bool) -> None:
+        self.has_call, self._on_thread = True, on_thread
+
+    def call_ended(self, *_: object) -> None:
+        self.has_call = False
+        if self._is_left:
+            self._slots._free(self)
+
+    def leave(self) -> None:
+        self._is_left = True
+        if not self.has_call:
+            self._slots._free(self)
+
+    @property
+    def _is_abandoned(self) -> bool:
+        """The tasks of a closed loop never end, and never use their connection again."""
+        return self._loop.is_closed() and not (self.has_call and self._on_thread)
+
+
+class Slots:
+    """Slots are granted in the order of the requests, but the ledger's own work goes first. Thread-safe."""
+
+    def __init__(self, name: str, concurrency: int) -> None:
+        self.limit = 1
+        self._name, self._concurrency = name, concurrency
+        self._lock = threading.RLock()  # The garbage collector may end a task, and so leave a slot, at any point.
+        self._taken: set[Slot] = set()
+        self._waiting: tuple[dict[Slot, asyncio.Future[None]], ...] = {}, {}
+        """The ledger's requests, and those of handlers."""
+        self._threads: ThreadPoolExecutor | None = None
+        self._users: WeakSet[object] = WeakSet()
+
+    def widen(self) -> None:
+        """The database is not SQLite, so it can have more than one transaction that writes."""
+        if self.limit < self._concurrency:
+            self.limit = self._concurrency
+            self._grant()
+
+    async def take(self, wait_s: float, *, first: bool = False) -> Slot | None:
+        """None if no slot became free in time. Otherwise the caller must leave it."""
+        slot, queue = Slot(self), self._waiting[not first]
+        with self._lock:
+            if len(self._taken) < self.limit and not any(self._waiting):
+                self._taken.add(slot)
+                return slot
+            self._taken -= {each for each in self._taken if each._is_abandoned}
+            granted = queue[slot] = slot._loop.create_future()
+        try:
+            self._grant()
+            await asyncio.wait([granted], timeout=wait_s)
+        except BaseException:
+            with self._lock:
+                queue.pop(slot, None)
+            slot.leave()
+            raise
+        with self._lock:
+            return slot if queue.pop(slot, None) is None else None
+
+    def _free(self, slot: Slot) -> None:
+        with self._lock:
+            self._taken.discard(slot)
+            self._grant()
+
+    def _grant(self) -> None:
+        with self._lock:
+            while len(self._taken) < self.limit and (queue := self._waiting[0] or self._waiting[1]):
+                granted = queue.pop(slot := next(iter(queue)))
+                with suppress(RuntimeError):  # Its loop has closed.
+                    slot._loop.call_soon_threadsafe(granted.set_result, None)
+                    self._taken.add(slot)
+
+    # -- the threads, each of which may keep a connection, as with Django ------------------------------
+
+    def threads(self, user: object = None) -> ThreadPoolExecutor:
+        with self._lock:
+            if user is not None:
+                self._users.add(user)
+            self._threads = self._threads or ThreadPoolExecutor(self._concurrency, f"resource-{self._name}")
+            return self._threads
+
+    def stop_threads(self, user: object) -> None:
+        """Let the threads end once their last user has stopped."""
+        with self._lock:
+            self._users.discard(user)
+            if self._threads is not None and not self._users:
+                self._threads.shutdown(wait=False)
+                self._threads = None
