@@ -13,7 +13,8 @@ export const lossesView = {
     h("h1", "Losses"),
     h("p.muted", "What a database has lost in a failover or restore. ",
       code("fencepost cluster redo RESOURCE"), " executes lost effects again. After that, ",
-      code("fencepost cluster accept SOURCE"), " runs the held commands, or with ", code("--cancel"), " cancels them."),
+      code("fencepost cluster accept SOURCE"), " runs the held commands, or with ", code("--cancel"), " cancels them. With ",
+      code("--take-new-rows"), " it also runs the new rows that have the ids of lost ones."),
     filterForm(cluster, filters),
     page && h("div.list", page.rows.length ? list(page.rows)
       : empty(page.cursor ? "No loss so far. The next page searches further." : "No losses found.")),

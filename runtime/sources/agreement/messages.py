@@ -201,8 +201,8 @@ class Messages:
             )
         steps.append("otherwise move its sequences past the lost values")
         if lost:
-            steps.append("list what is lost:  fencepost cluster losses --details")
             steps += [f"execute lost effects again:  {suggested('cluster redo', each)}" for each in self.lost_effects()]
+            steps.append("list what is lost:  fencepost cluster losses --details")
         if cancellations:
             steps.append("the cancelled commands stay cancelled, so enqueue those that you need under new ids")
         if rows or follow_ups:

@@ -4,7 +4,7 @@ A repair may concern more commands than one entry can name. Each of its entries 
 can simply repeat a repair that was interrupted.
 
 A redone handler may enqueue rows again that were lost with its effect. Their commands are then no longer lost, and
-their own lost effects can be redone. So a redo goes on after its reply, and an acceptance waits for its end.
+their own lost effects can be redone. So a redo goes on after its reply, and lists and acceptances wait for its end.
 """
 
 from __future__ import annotations
@@ -115,8 +115,19 @@ class RepairCalls:
 
     @serves(CheckLosses)
     def check(self, request: CheckLosses, reply: Reply[Empty]) -> None:
-        tenure, call = self._tenure(request.name, ""), PendingCall(self._records.loop, reply, request.limit_s, _overdue)
-        self._when_read(tenure, call, request.name, "retry once it is available", lambda: call.answer(Empty()))
+        call = PendingCall(self._records.loop, reply, request.limit_s, _overdue)
+
+        def read(tenure: Leadership) -> None:
+            self._when_read(tenure, call, request.name, "retry once it is available", lambda: call.answer(Empty()))
+
+        self._after_redos(call, request.name, "", read)
+
+    def _after_redos(self, call: PendingCall, name: str, note: str, then: Callable[[Leadership], None]) -> None:
+        def poll() -> None:
+            tenure = self._tenure(name, note)
+            call.later(PAUSE_S, poll) if tenure in self._redoing else then(tenure)
+
+        call.contained(poll)()
 
     def _when_read(
         self, tenure: Leadership, call: PendingCall, name: str, remedy: str, then: Callable[[], None]
@@ -149,13 +160,12 @@ class RepairCalls:
         began = False
         call = PendingCall(self._records.loop, reply, request.limit_s, lambda: _unfinished() if began else _overdue())
 
-        def poll() -> None:
+        def begin(tenure: Leadership) -> None:
             nonlocal began
-            tenure = self._tenure(request.name, request.note)
-            began = tenure not in self._redoing
-            self._begin_accept(request, tenure, call) if began else call.later(PAUSE_S, poll)
+            began = True
+            self._begin_accept(request, tenure, call)
 
-        call.contained(poll)()
+        self._after_redos(call, request.name, request.note, begin)
 
     def _begin_accept(self, request: AcceptLoss, tenure: Leadership, call: PendingCall) -> None:
         records, name = self._records, request.name
