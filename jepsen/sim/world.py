@@ -35,6 +35,7 @@ from .on_disk.model import DiskModel
 from .process import Process
 from .quiet import logging_to
 from .registers import Registers
+from .reports import Reports
 from .resource import OutsideResource, ResourceCall, ResourceSpec
 from .settings import DiskSettings, NetworkSettings
 from .streams import stream
@@ -128,6 +129,7 @@ class World:
             self.database.on_stamp = partial(self.hooks.call, self.hooks.on_stamp, self.database)
         self.submitted: dict[str, Command] = {}
         """The commands of rows and of pipelining clients, by operation id and in the order of submission."""
+        self.reports = Reports()
         self.hosts: dict[str, Host] = {}
         self.refused_copies: list[tuple[SimNode, SimNode]] = []
         """Each process that was refused with ``DIRECTORY_COPIED``, and the one that refused it."""

@@ -104,11 +104,12 @@ class TrueAnswers(Property):
                 self._check_not_inherited(told, operation_id, asked_at)
 
     def _check_applied(self, told: str, statement: _Statement) -> None:
-        if statement.operation_id not in self._effects:
+        names = (statement.operation_id, *self.ledger.world.reports.predecessors(statement.operation_id))
+        if not (effects := [self._effects[name] for name in names if name in self._effects]):
             if statement.operation_id in endings_in(self.ledger.reference.at_end().commands):
                 return
             raise self.broken(f"{told}, and it never took effect")
-        _, results = self._effects[statement.operation_id]
+        results = [result for _, each in effects for result in each]
         if statement.result and statement.result not in results:
             raise self.broken(f"{told} with the result {statement.result!r}, and the resource gave {results}")
 

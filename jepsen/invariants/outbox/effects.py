@@ -187,7 +187,9 @@ class OutcomeRecorded(Property):
             f"{operation.attempt} attempts and took effect {count} times"
         )
         if state is CommandState.SUCCEEDED:
-            if not count or (count > 1 and not restored):
+            earlier = self.ledger.world.reports.predecessors(operation.operation_id) if not count else ()
+            is_inherited = any((resource.name, name) in self._effects for name in earlier)
+            if not (count or is_inherited) or (count > 1 and not restored):
                 raise self.broken(what)
         elif state not in _ENDED:
             raise self.broken(f"{what}: it never finished")

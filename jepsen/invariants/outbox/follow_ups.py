@@ -102,6 +102,7 @@ class OneFollowUp(Property):
                 raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
+            self.ledger.world.reports.add(own[0], self.ledger.incarnation)
             if machine.level >= LINKED_FOLLOW_UPS_LEVEL:
                 self._endings[own[0].id] = entry.index, operation
         if created:

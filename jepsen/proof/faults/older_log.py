@@ -89,6 +89,7 @@ def _second_world(world: World, database: Database, disks: dict[str, SimDisk]) -
     assert second.database is not None
     second.database.copy_from(database)
     second.submitted = dict(world.submitted)
+    second.reports.copy_from(world.reports)
     second.database.withdrawn = set(world.submitted) - database.commands()
     for name, resource in world.resources.items():
         vars(second.resources[name].store).update(vars(resource.backup()))

@@ -1,0 +1,31 @@
+"""What each follow-up reports, in all logs that a run has had."""
+
+from __future__ import annotations
+
+from ...outbox.state.state import FollowUp
+
+
+class Reports:
+    """A command that ends again after a restore gets a new follow-up, which may inherit the old one's ending."""
+
+    def __init__(self) -> None:
+        self._by_id: dict[str, tuple[int, FollowUp]] = {}
+
+    def add(self, follow_up: FollowUp, incarnation: int) -> None:
+        self._by_id.setdefault(follow_up.id, (incarnation, follow_up))
+
+    def copy_from(self, other: Reports) -> None:
+        self._by_id = dict(other._by_id)
+
+    def predecessors(self, operation_id: str) -> list[str]:
+        """The follow-ups of earlier incarnations that report the same state and result of the same command."""
+        if operation_id not in self._by_id:
+            return []
+        incarnation, subject = self._by_id[operation_id][0], self._subject(operation_id)
+        return [name for name, (own, _) in self._by_id.items() if own < incarnation and self._subject(name) == subject]
+
+    def _subject(self, operation_id: str) -> object:
+        if operation_id not in self._by_id:
+            return operation_id
+        _, it = self._by_id[operation_id]
+        return self._subject(it.command_id), it.resource, it.effect, it.state, it.result
