@@ -41,6 +41,8 @@ def heal(stage: Stage, database: Database) -> SimNode | None:
     world = stage.world
     stage.heal()
     database.failing = 0
+    if database.has_unnamed_rows:
+        database.delete_refused()  # This is the last step of the remedy for an earlier restore.
     if not within(world, lambda: (node := world.leader()) and node.active):
         return None
     if world.elect().levels.level < STAMPS_LEVEL:
