@@ -106,4 +106,6 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
     if command.state is CommandState.DISPATCHED:
         entries.append(Cancel(name, token, False, f"it had ended {_BEFORE}"))
     entries += mark._replace(in_doubt=True), Resolve(name, Ruling.NOT_DONE, 0, None, b"", ending.error)
-    return [*entries, Discard(name, _BEFORE) if state is CommandState.FAILED else mark]
+    # A failed follow-up waits for an operator, and a discard would dismiss it.
+    discards = state is CommandState.FAILED and not (is_refusal and is_follow_up_id(name))
+    return [*entries, Discard(name, _BEFORE) if discards else mark]

@@ -100,7 +100,7 @@ class KeptRows:
             )
             # An invalid row does not count as lost, because a relay deletes such a row only if it was cancelled.
             if deleted and refused and command:
-                reading.refused.append((row.operation_id, digest(command)))
+                reading.refused[RowTrace(row.id, kept.serial, row.created_s)] = row.operation_id, digest(command)
             if not deleted and (refused or command is None):
                 blocked.add((row.resource, row.lane))
         await self._restoration.commit(*commands.values())

@@ -53,8 +53,8 @@ class Reading:
 
     rows: dict[str, list[RowTrace]] = field(default_factory=dict)
     cancels: dict[str, Kept] = field(default_factory=dict)
-    refused: list[tuple[str, bytes]] = field(default_factory=list)
-    """The id and the digest of each deleted row that the log has refused."""
+    refused: dict[RowTrace, tuple[str, bytes]] = field(default_factory=dict)
+    """The operation id and the digest of each deleted row that the log has refused."""
     has_endings: bool = False
     """Whether all its endings were passed to :meth:`Restoration.add`."""
     is_applied: bool = False
@@ -90,7 +90,7 @@ class Restoration:
         """Wait for the other sources' rows. The log then shows which successes are needed."""
         self._readings[source] = reading
         self._gate.entered.add(source)
-        self.endings.wanted.update(name for name, _ in reading.refused)
+        self.endings.wanted.update(name for name, _ in reading.refused.values())
         while self._gate.unread - self._readings.keys():  # noqa: ASYNC110 - only after a restore
             await asyncio.sleep(POLL_S)
 
@@ -102,7 +102,7 @@ class Restoration:
         async with self._applying:
             if not reading.is_applied:
                 await self._apply(self._complete(), cancellations)
-        return sum([not self.endings.is_done(*each) async for each in self._paced(reading.refused)])
+        return sum([not self.endings.is_done(*each) async for each in self._paced(reading.refused.values())])
 
     def _complete(self) -> dict[str, Reading]:
         return {name: each for name, each in self._readings.items() if each.has_endings}
@@ -222,7 +222,8 @@ class Restoration:
         return ((each, row) for each in self._readings.values() for row in each.rows.get(operation_id, ()))
 
     def _written_ns(self, operation_id: str) -> int:
-        return max((max(int(row.created_s * 1e9), 1) for _, row in self._rows(operation_id)), default=0)
+        taken = (row for reading, row in self._rows(operation_id) if row not in reading.refused)
+        return max((max(int(row.created_s * 1e9), 1) for row in taken), default=0)
 
     async def mark(self, operation_ids: Collection[str]) -> None:
         """The earlier incarnation may have executed these commands, which come from kept rows.
