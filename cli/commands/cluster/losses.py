@@ -9,7 +9,7 @@ from typing import Literal
 import click
 
 from ....api.losses import LISTED_MAX, AcceptLoss, CheckLosses, ListLosses, LostCommand, RedoEffects
-from ....api.method import to_wire
+from ....api.method import TIMEOUT_S, to_wire
 from ....api.status import GetStatus
 from ....base.errors import Busy, NotFound
 from ....base.levels import RECEIPTS_LEVEL
@@ -69,7 +69,7 @@ def losses(
 def _check(session: Session, name: str) -> None:
     try:
         with suppress(NotFound):  # An older leader lacks the method, and the list reports an unknown name too.
-            session.ask(CheckLosses(name))
+            session.ask(CheckLosses(name), timeout_s=TIMEOUT_S)
     except Busy as error:
         recorded = suggested("cluster losses", name, "--recorded") if name else "fencepost cluster losses --recorded"
         raise Busy(error.message, next_step=f"{error.next_step}; for a list that may be short:  {recorded}") from error
@@ -159,7 +159,7 @@ def accept(session: Session, name: str, cancel: bool, take_new_rows: bool, note:
             f"--cancel needs feature level {RECEIPTS_LEVEL}, below which the cluster cannot name its lost rows",
             next_step="cancel the commands with 'fencepost command cancel ID', then accept without --cancel",
         )
-    body = session.ask(AcceptLoss(name, note, cancel=cancel, take_new_rows=take_new_rows))
+    body = session.ask(AcceptLoss(name, note, cancel=cancel, take_new_rows=take_new_rows), timeout_s=TIMEOUT_S)
     lines = [f"accepted: {each.message}" for each in body.accepted]
     lines += [f"accepted: source {each!r} is no longer defined" for each in body.forgotten]
     lines += [f"not tried again, but may have been applied: {each}" for each in body.too_late]
