@@ -110,6 +110,7 @@ class AcceptLoss(Timed[Accepted]):
 
     Unfinished commands whose rows are lost run, or with `cancel` are cancelled without follow-ups. With
     `take_new_rows`, a new row with the id of a lost one runs under that id and a suffix such as `~reused-2`.
+    With `apart`, the call accepts only that the resource `name` is on another server than its sources now.
     """
 
     name: str = ""
@@ -117,6 +118,7 @@ class AcceptLoss(Timed[Accepted]):
     by: str = ""
     cancel: bool = False
     take_new_rows: bool = False
+    apart: bool = False
 
     def sent_by(self, principal: Principal) -> None:
         self.by = str(principal)

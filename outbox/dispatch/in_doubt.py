@@ -20,6 +20,7 @@ from .authority import Authority
 from .calls.batch import attempt_of, checked_answer, text_of
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext, ManagedResource
+from .ledger_check import LedgerCheck
 from .proposing import propose
 
 _LOG = get_logger("fencepost.effects")
@@ -47,6 +48,7 @@ class InDoubtResolver:
     _is_active: Callable[[], bool]
     _on_trouble: Callable[[BaseException], None]
     """Called when the resource refuses the token."""
+    _ledger: LedgerCheck
 
     def __post_init__(self) -> None:
         resource = self._managed.resource
@@ -85,12 +87,14 @@ class InDoubtResolver:
         The result is None after an error or a timeout. The answer "not applied" is changed to UNKNOWN if an attempt
         could still arrive at the resource.
         """
-        resource, attempt = self._resource, attempt_of(command, command.attempt)
+        resource, attempt = self._resource, attempt_of(command, command.attempt, server=self._ledger.checked_server)
         assert resource is not None
         token, holder = self._authority.token, self._authority.holder
         unanswered, ruled_out = command.index in self._context.unanswered, False
 
         def answered(answer: Answered | None, error: BaseException | None) -> None:
+            if error is not None or answer is QUERY_FAILED:
+                self._ledger.query_failed()
             if error is not None:
                 _LOG.warning(
                     "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 from ...base.logs import get_logger
 from ...base.units import SECOND
-from ..capabilities import Success, capabilities
+from ..capabilities import Occupied, Success, capabilities
 from ..resource import Found, Resource
 from ..state.codec import TIME_NS_MAX, Losses
 from ..state.command_state import CommandState
@@ -123,6 +123,11 @@ class LedgerCheck:
     def succeeded(self) -> None:
         self._samples_due = 2  # The next sample may be taken before this success is applied.
 
+    def query_failed(self) -> None:
+        """Another server may have answered, which the next sample finds out."""
+        if self.checked_server:
+            self._samples_due, self._is_late = max(self._samples_due, 1), True
+
     def may_start(self) -> bool:
         """Asked when a command is ready. A failed check is reported as an outage only if it holds up a command."""
         if not (self._blocking or self._answered_ns) or not self.is_possible:
@@ -154,7 +159,7 @@ class LedgerCheck:
                 steps.send(result)(partial(self._continue, steps))
                 return
         elif self._required:
-            self._error = error
+            self._error = None if isinstance(error, Occupied) else error
         else:
             self._samples_due += 1  # The handlers may be using every connection of their pool, which is no outage.
         self._steps = None
@@ -210,7 +215,8 @@ class LedgerCheck:
         gate, name, now_ns = self._context.gate, self._resource.name, self._context.node_loop.cluster_time_ns()
         server = yield from self._find_server(self.server if self._has_lost_address() else self._earlier_server)
         if server != self.server:
-            self._earlier_server, self.held, self.held_since_ns = self.server, None, now_ns
+            self._earlier_server = self.server if server else ""  # An older worker names no server.
+            self.held, self.held_since_ns, self._blocking = None, now_ns, True
         was_held, self.server = self.held, server
         self.held = gate.ledger_answered(name, server, self.held_since_ns) if server else None
         if self.held:

@@ -72,7 +72,7 @@ class ResourceSession:
         self.ledger_check = check = LedgerCheck(context, self.resource, authority, self._trouble)
         self.ledger_check.require()
         self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded, check)
-        self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
+        self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble, check)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self._inactive_since: int | None = None
         """The monotonic time since which the resource has been in states that start no commands."""

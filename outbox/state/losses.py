@@ -21,6 +21,7 @@ from .transitions import TRANSITIONS, Trigger
 
 NAMED_AT_ONCE = 64
 """The most commands that a leader names in one of these entries. Applying may read the archive for each."""
+_ROW_WAS_LOST = "its row was lost"
 
 
 def apply_losses(state: OutboxState, entry: Entry, change: Losses) -> None:
@@ -61,9 +62,14 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
             drop_loss(state, loss)
         else:
             put_loss(state, replace(loss, status=LossStatus.ABANDONED))
-            note = f"its row was lost: {abandon.note}".rstrip(": ")
+            note = f"{_ROW_WAS_LOST}: {abandon.note}".rstrip(": ")
             changed += apply_cancel(state, entry, Cancel(name, abandon.token, False, note, True))
     return changed
+
+
+def is_cancelled_as_lost(command: CommandRecord) -> bool:
+    """Whether the command has not run only because an operator gave up its lost row."""
+    return command.state is CommandState.CANCELLED and any(_ROW_WAS_LOST in row.note for row in command.rows)
 
 
 def _accept_replaced(state: OutboxState, command: CommandRecord) -> None:

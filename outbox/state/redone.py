@@ -8,6 +8,7 @@ from ..resource import execution_of
 from .command_state import CommandState
 from .follow_ups import follow_ups_of, origin_of
 from .record import TERMINAL, CommandRecord
+from .related_ids import is_derived, original_of
 from .state import OutboxState
 
 _SUCCEEDED = CommandState.SUCCEEDED
@@ -30,7 +31,12 @@ def redone_execution(state: OutboxState, command: CommandRecord, *, is_retry: bo
 
 
 def _first_of(state: OutboxState, command: CommandRecord) -> CommandRecord:
-    """A redone command succeeds again, and so gets a new follow-up under a new id. This returns the first one."""
+    """The first command that stood for this work, which can get a new id in two ways.
+
+    A redone handler's row may replace its lost one, and a redone command gets a new follow-up.
+    """
+    if is_derived(command.operation_id):
+        return state.commands.get(original_of(command.operation_id)) or command
     if (origin := state.commands.get(origin_of(command) or "")) is None:
         return command
     if all(each.operation_id != command.operation_id for each in _reports_of_success(state, origin)):

@@ -178,8 +178,12 @@ class SourceCoordinator(LoopObserver):
         return not waiting and len(self._running) == len(self.sources)
 
     def servers(self) -> dict[str, str]:
-        compared = {name: relay.exchange.server for name, (relay, _) in self._running.items()}
-        return dict.fromkeys(self.sources, "") | compared
+        servers = dict.fromkeys(self.sources, "")
+        for name, (relay, _) in self._running.items():
+            is_compared, servers[name] = relay.exchange.is_compared, relay.exchange.server
+            if is_compared and not servers[name]:
+                del servers[name]
+        return servers
 
     def is_current(self, name: str, since_ns: int) -> bool:
         if name not in self._running:

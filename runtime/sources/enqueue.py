@@ -156,7 +156,7 @@ def _insert(command: codec.Command, database: Database, *, default_id: bool = Fa
             next_step="begin a transaction, then enqueue and write on the same connection",
         )
     if (of_handler := rows_on(database.driver)) and default_id:
-        command = command._replace(operation_id=of_handler.next_id(command.resource, command.effect))
+        command = command._replace(operation_id=of_handler.next_id(command))
     row: dict[str, object] = dict(
         zip(_COLUMNS, (*map(str.__str__, command[:4]), command.payload.decode()), strict=True)
     )

@@ -6,17 +6,16 @@ run. So a default id is derived from the handler's command, and a redone handler
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from uuid import UUID
 
 from ...base.errors import CommandInvalid
 from ...base.metadata import check_metadata
 from ...outbox.resource import Attempt, execution_of
 from ...outbox.state.codec import Command, with_metadata
+from ...outbox.state.related_ids import derived_id
 
 REDONE = "fencepost-redone"
 """The key that marks a redone handler's row, in its metadata, which the relay removes.
@@ -24,8 +23,6 @@ REDONE = "fencepost-redone"
 Its value is the log index at which the handler's first execution stood in its lane.
 """
 _MARK = re.compile(rf'"{REDONE}": ?"(\d{{1,19}})"')
-_TAG = "-8fe7-a90"
-"""The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
 
 _lent: dict[int, HandlerRows] = {}
 """By the ``id()`` of the driver's connection. Rows on other connections do not share the handler's transaction."""
@@ -37,15 +34,13 @@ class HandlerRows:
     def __init__(self, cluster_id: str, attempt: Attempt) -> None:
         self._cluster_id = cluster_id
         self._attempt = attempt
-        self._counts = Counter[tuple[str, str]]()
+        self._counts = Counter[tuple[str, ...]]()
 
-    def next_id(self, resource: str, effect: str) -> str:
+    def next_id(self, command: Command) -> str:
         """The payload is left out, because it may hold a time or a number that differs in each execution."""
-        self._counts[resource, effect] += 1
+        self._counts[kind := (command.resource, command.effect, command.lane)] += 1
         execution = self._attempt._redoes or execution_of(self._attempt.index, self._attempt.operation_id)
-        text = "\n".join((self._cluster_id, execution, resource, effect, str(self._counts[resource, effect])))
-        digits = str(UUID(bytes=hashlib.blake2b(text.encode(errors="replace"), digest_size=16).digest()))
-        return digits[:13] + _TAG + digits[22:]
+        return derived_id(self._cluster_id, execution, *kind, str(self._counts[kind]))
 
     def marked(self, command: Command) -> Command:
         if self._attempt._redoes:
@@ -71,7 +66,3 @@ def rows_on(driver: object) -> HandlerRows | None:
 def redone_index(metadata: str | None) -> int:
     """The value of the mark in a row's metadata, or 0."""
     return int(found[1]) if metadata and (found := _MARK.search(str(metadata))) else 0
-
-
-def is_derived(operation_id: str) -> bool:
-    return len(operation_id) == 36 and operation_id[13:22] == _TAG

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from ...base.errors import CommandInvalid
+from ...base.logs import get_logger
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.state.codec import Losses
 from ...outbox.state.loss_table import Lost
@@ -17,6 +18,8 @@ from .agreement.store import CounterpartStore
 from .handler_rows import redone_index
 from .rows import command_of
 from .table import Row, run_on
+
+_LOG = get_logger("fencepost.sources")
 
 
 class Sorted(NamedTuple):
@@ -53,6 +56,8 @@ class ReusedRows:
                         result.renamed[row] = action.operation_id
                     elif isinstance(action, Repeat):
                         result.repeats.append(row)
+                        if not is_same:
+                            _LOG.warning("repeated_row_differs", operation=name, effect=row.effect, lane=row.lane)
                     elif isinstance(action, Losses):
                         found.append(action)
         await self._records.commit(self._tenure, found)

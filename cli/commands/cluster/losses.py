@@ -150,8 +150,11 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
     help="Run the rows that have the id of a lost row as new work, under that id and a suffix such as ~reused-2. A "
     "cancellation of the original id reaches them.",
 )
+@click.option("--apart", is_flag=True, help="Accept only that the resource NAME has left the database of its sources.")
 @_note_option
-def accept(session: Session, name: str, cancel: bool, take_new_rows: bool, note: str) -> None:
+def accept(session: Session, name: str, cancel: bool, take_new_rows: bool, apart: bool, note: str) -> None:
+    if apart and (cancel or take_new_rows or not name):
+        raise click.UsageError("--apart needs the NAME of a resource, and accepts no losses")
     # An older leader would ignore "cancel" and run the commands. The cluster's level rules such a leader out, even if
     # leadership moves between the two requests.
     if cancel and session.ask(GetStatus()).feature_level < RECEIPTS_LEVEL:
@@ -159,7 +162,8 @@ def accept(session: Session, name: str, cancel: bool, take_new_rows: bool, note:
             f"--cancel needs feature level {RECEIPTS_LEVEL}, below which the cluster cannot name its lost rows",
             next_step="cancel the commands with 'fencepost command cancel ID', then accept without --cancel",
         )
-    body = session.ask(AcceptLoss(name, note, cancel=cancel, take_new_rows=take_new_rows), timeout_s=TIMEOUT_S)
+    request = AcceptLoss(name, note, cancel=cancel, take_new_rows=take_new_rows, apart=apart)
+    body = session.ask(request, timeout_s=TIMEOUT_S)
     lines = [f"accepted: {each.message}" for each in body.accepted]
     lines += [f"accepted: source {each!r} is no longer defined" for each in body.forgotten]
     lines += [f"not tried again, but may have been applied: {each}" for each in body.too_late]

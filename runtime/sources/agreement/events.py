@@ -122,7 +122,7 @@ class LedgerAnswered(Struct, frozen=True):
     name: str
     server: str
     sources: Mapping[str, str]
-    """By source, the server on which this leader has last compared it; empty if it has not, or there is none."""
+    """By source, the server on which this leader has last compared it; empty if it has not."""
     confirmed: Collection[str]
     """The sources whose addresses have still led there since the ledger has reached its server."""
 
@@ -179,8 +179,6 @@ class OperatorAccepts(Struct, frozen=True):
     name: str
     """A source or a resource; empty for all."""
     takes_new_rows: bool = False
-    is_apart: bool = False
-    """Whether ``name`` is a resource that is held because its sources are on another server."""
 
 
 Event = (

@@ -162,7 +162,8 @@ class Exchange:
     async def tend(self, table: Table) -> None:
         """Refresh the stamp and prune kept rows, if that is due. Raises :class:`TableChanged` for a new comparison."""
         now = asyncio.get_running_loop().time()
-        self._check_current()
+        if not self.is_compared or self._compared_at != (self._records.levels.level, self._records.repairs):
+            raise TableChanged  # A higher feature level and an operator's repair call for a new comparison too.
         await self.endings.write_paced(table)
         if self._stamps and (self.hurry or now >= self._refresh_at):
             self._refresh_at = now + REFRESH_S
@@ -175,11 +176,6 @@ class Exchange:
                     raise TableChanged
             more = self._keeps and await table.prune(self._now_ns() - self.keep_ns)
             self._prune_at = now if more else now + PRUNE_S
-
-    def _check_current(self) -> None:
-        """On either thread: a higher feature level and an operator's repair both call for a new comparison."""
-        if self._compared_at != (self._records.levels.level, self._records.repairs):
-            raise TableChanged
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await run_on(self._node_loop, work, *arguments)

@@ -11,12 +11,12 @@ from ....api.losses import DisagreementStatus
 from ....base.values import suggested
 from ....outbox.dispatch.sources import MOMENTARY
 from ....outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
+from ....outbox.state.related_ids import successor_of
 from ....outbox.status import Cause
 from ....raft.node.apply.counterparts import Disagreement, Loss, Other
 from ..table import Stamp
 from .cluster_ids import DEV_CLUSTER
 from .events import LogState, Refuse, Why
-from .reused_ids import successor_of
 from .step import is_behind, is_overtaken, needs_new_incarnation
 
 _TAKE = "--take-new-rows"
@@ -122,7 +122,7 @@ class Messages:
     def held_ledger(self, resource: str, refuse: Refuse) -> Cause:
         message, remedy = self.refusal(refuse)
         if refuse.why is Why.SERVERS_DIFFER:
-            remedy += f"; if they are apart on purpose, run:  {suggested('cluster accept', resource)}"
+            remedy += f"; if they are apart on purpose, run:  {suggested('cluster accept', resource, '--apart')}"
         return Cause(message, remedy)
 
     def refused_start(self, refuse: Refuse) -> Cause:

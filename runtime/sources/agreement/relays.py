@@ -7,7 +7,7 @@ from typing import Protocol
 
 class Relays(Protocol):
     def servers(self) -> dict[str, str]:
-        """For each source, the server on which this leader has last compared it. Empty if there is none yet."""
+        """The server on which this leader has last compared each source, or empty. Files are left out once compared."""
 
     def refresh(self, name: str) -> None:
         """Have the source read, and have a new connection ask which server has its address."""

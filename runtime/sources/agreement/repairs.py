@@ -40,8 +40,9 @@ from ....outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from ....outbox.state.losses import NAMED_AT_ONCE
 from ....outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ....outbox.state.transitions import TRANSITIONS, Trigger
+from ....raft.node.apply.counterparts import Counterpart
 from ....raft.node.calls import PendingCall, unknown
-from .events import OperatorAccepts, Refuse, Store
+from .events import OperatorAccepts, Refuse, Store, server_key
 from .relays import Relays
 from .step import sources_with_lost_rows, step
 from .store import CounterpartStore
@@ -163,22 +164,21 @@ class RepairCalls:
         def begin(tenure: Leadership) -> None:
             nonlocal began
             began = True
-            self._begin_accept(request, tenure, call)
+            (self._accept_apart if request.apart else self._begin_accept)(request, tenure, call)
 
         self._after_redos(call, request.name, request.note, begin)
 
     def _begin_accept(self, request: AcceptLoss, tenure: Leadership, call: PendingCall) -> None:
         records, name = self._records, request.name
         messages = records.messages(log := records.state())
-        apart = self._why_apart(tenure, name)
-        actions = step(log, OperatorAccepts(name, request.take_new_rows, is_apart=bool(apart)))
+        actions = step(log, OperatorAccepts(name, request.take_new_rows))
         if actions and isinstance(actions[0], Refuse):
             message, remedy = messages.refusal(actions[0])
             raise WrongState(f"nothing was accepted, because this needs a new incarnation: {message}", next_step=remedy)
         effects = (
             DisagreementStatus("resource", each, *cause, False) for each, cause in messages.lost_effects().items()
         )
-        accepted = [each for each in (*messages.disagreements(), *effects, *apart) if name in ("", each.name)]
+        accepted = [each for each in (*messages.disagreements(), *effects) if name in ("", each.name)]
         body = Accepted(accepted, [each for each in log.vanished if name in ("", each)])
         body.takes_new_rows = sources_with_lost_rows(log, name) if request.take_new_rows else []
         if accepted:
@@ -193,10 +193,18 @@ class RepairCalls:
 
         records.write(tenure, list(stores.values()), call.contained(stored), by=request.by, note=request.note)
 
-    def _why_apart(self, tenure: Leadership, name: str) -> list[DisagreementStatus]:
-        """The hold of a resource that reaches another server than its sources. Only naming the resource accepts it."""
-        cause = check.why_apart() if (check := tenure.ledger_check(name)) else None
-        return [DisagreementStatus("resource", name, *cause, False)] if cause else []
+    def _accept_apart(self, request: AcceptLoss, tenure: Leadership, call: PendingCall) -> None:
+        """Forget that the resource has shared its database with a source. No loss is accepted."""
+        if not (cause := check.why_apart() if (check := tenure.ledger_check(request.name)) else None):
+            why = f"resource {request.name!r} is not known to reach another server than its sources"
+            raise WrongState(f"{why}; nothing was changed", next_step="fencepost check health")
+        body = Accepted([DisagreementStatus("resource", request.name, *cause, False)], [])
+
+        def stored(applied: bool) -> None:
+            call.answer(body) if applied else call.fail(_unfinished())
+
+        forget = [Store(server_key(request.name), Counterpart())]
+        self._records.write(tenure, forget, call.contained(stored), by=request.by, note=request.note)
 
     def _accept(self, request: AcceptLoss, tenure: Leadership, call: PendingCall, body: Accepted) -> _Repair[None]:
         table = self._machine.losses

@@ -7,31 +7,15 @@ the application's cancellations of the original id reach too.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
-from ....outbox.state.codec import OPERATION_ID_BYTES_MAX, Losses
-from ....outbox.state.command_state import CommandState
+from ....outbox.state.codec import Losses
 from ....outbox.state.loss_table import LossStatus, Lost
+from ....outbox.state.losses import is_cancelled_as_lost
 from ....outbox.state.record import AT_REST
+from ....outbox.state.related_ids import is_derived, successor_of
 from ....outbox.state.state import OutboxState
-from ..handler_rows import is_derived
 from .events import Action, LogState, Rename, Repeat, ReusedIdRead, new_rows_key
-
-GENERATIONS_MAX = 9
-_SUFFIX = re.compile(r"~reused-([2-9])\Z")
-
-
-def original_of(operation_id: str) -> str:
-    return _SUFFIX.sub("", operation_id)
-
-
-def successor_of(operation_id: str) -> str:
-    """Empty if the id has no room for the suffix, or has been reused too often."""
-    generation = int(found[1]) + 1 if (found := _SUFFIX.search(operation_id)) else 2
-    successor = f"{original_of(operation_id)}~reused-{generation}"
-    fits = len(successor.encode(errors="replace")) <= OPERATION_ID_BYTES_MAX
-    return successor if fits and generation <= GENERATIONS_MAX else ""
 
 
 def successors_in_use(state: OutboxState, operation_id: str, *, takes_new_rows: bool) -> Iterator[str]:
@@ -47,7 +31,7 @@ def reused_id_read(log: LogState, event: ReusedIdRead) -> list[Action]:
     """Without an action, the row is refused or taken for a repeat like any row with a known id."""
     command, name = event.command, event.command.operation_id
     # A handler cannot have enqueued a command that is older than its own.
-    is_same_work = is_derived(original_of(name)) or (event.has_same_content and 0 < event.redone_index < command.index)
+    is_same_work = is_derived(name) or (event.has_same_content and 0 < event.redone_index < command.index)
     if (loss := log.losses.by_id[Lost.ROW].get(name)) is None:
         return [Repeat()] if is_same_work and event.redone_index else []
     rename: list[Action] = [Rename(successor)] if (successor := successor_of(name)) else []
@@ -55,8 +39,11 @@ def reused_id_read(log: LogState, event: ReusedIdRead) -> list[Action]:
         taken = log.records.get(new_rows_key(loss.name))
         is_taken = taken is not None and loss.status is not LossStatus.OPEN and loss.issued <= taken.issued
         return rename if is_taken or event.is_cancelled else []
-    if loss.status is LossStatus.ABANDONED and command.state is CommandState.CANCELLED:
-        return rename  # The operator has cancelled the command only because its row was lost.
+    # The command cannot stand for the row if its effect will never exist.
+    effect = log.losses.status(Lost.EFFECT, name)
+    is_given_up = effect is LossStatus.ACCEPTED or (effect is LossStatus.OPEN and not event.has_same_content)
+    if is_cancelled_as_lost(command) or (is_given_up and not command.cancel_ns):
+        return rename
     if event.has_same_content and not command.cancel_ns:
         return [Losses(Lost.ROW, loss.name, LossStatus.FOUND, [name]), Repeat()]
     # The command may carry a number from the lost transaction, so the operator still decides whether it runs.

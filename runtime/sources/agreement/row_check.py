@@ -18,10 +18,10 @@ from ....outbox.state.losses import NAMED_AT_ONCE
 from ....outbox.state.on_end import is_follow_up_id
 from ....outbox.state.receipt import Receipt, enqueuing_entry, is_of_row
 from ....outbox.state.record import CommandRecord
+from ....outbox.state.related_ids import original_of
 from ..rows import note_of_source
 from ..table import Table, TableChanged, run_on
 from .events import CheckRows, Event, LossesReviewed, RowsChecked
-from .reused_ids import original_of
 from .store import CounterpartStore
 
 T = TypeVar("T")

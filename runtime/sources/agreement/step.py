@@ -39,7 +39,6 @@ from .events import (
     Why,
     new_rows_key,
     resource_key,
-    server_key,
     source_key,
 )
 
@@ -204,8 +203,6 @@ def _operator_accepts(log: LogState, event: OperatorAccepts) -> list[Action]:
         evidence = tuple(each.evidence for each in record.disagreements) or record.accepted
         record = replace(record, disagreements=(), accepted=evidence, reusable_ids=_reusable_ids(record))
         actions.append(Store(key, replace(record, retired=key in retired)))
-    if event.is_apart:
-        actions.append(Store(server_key(event.name), Counterpart()))
     for name in sources_with_lost_rows(log, event.name) if event.takes_new_rows else ():
         actions.append(Store(new_rows_key(name), Counterpart(issued=log.record(source_key(name)).issued)))
     return actions

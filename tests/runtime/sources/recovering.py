@@ -129,7 +129,7 @@ class SimShop(World):
                 if name not in self.node("n1").machine.commands:
                     self.database.insert(command)
             options = {"cancel": cancel and "--cancel" in remedy, "take_new_rows": "--take-new-rows" in remedy}
-            self.call("cluster.accept", name=finding.name, **options)
+            self.call("cluster.accept", name=finding.name, apart="--apart" in remedy, **options)
         elif "give this row a new id" in finding.message:
             name = re.search(r"operation id '(.*?)'", finding.message)[1]
             self.database.rename(name, f"{name}b")

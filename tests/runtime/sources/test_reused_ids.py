@@ -4,18 +4,17 @@ import json
 
 import pytest
 
-from fencepost.outbox.resource import Attempt
 from fencepost.outbox.state.codec import OPERATION_ID_BYTES_MAX
 from fencepost.outbox.state.follow_ups import follow_ups_of
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.outbox.state.redone import redone_execution
+from fencepost.outbox.state.related_ids import GENERATIONS_MAX, derived_id, successor_of
 from fencepost.runtime.sources.agreement import repairs
-from fencepost.runtime.sources.agreement.reused_ids import GENERATIONS_MAX, successor_of
-from fencepost.runtime.sources.handler_rows import REDONE, HandlerRows
+from fencepost.runtime.sources.handler_rows import REDONE
 
 from .recovering import lose, sql, state, working_shop
 
-DERIVED = HandlerRows("shop", Attempt("parent", 1, 1, "credit", "", b"", b"", 1)).next_id("mail", "credit")
+DERIVED = derived_id("parent")
 
 
 @pytest.fixture
@@ -155,6 +154,31 @@ def test_row_of_a_redone_handler_replaces_a_command_that_was_cancelled_as_lost(s
     shop.work()
     new = shop.node("n1").machine.commands[f"{DERIVED}~reused-2"]
     assert (state(shop, DERIVED), new.state, new.metadata, shop.findings()) == ("cancelled", "succeeded", {}, [])
+
+
+@pytest.mark.parametrize("late", [False, True], ids=["other content", "after the acceptance"])
+def test_row_of_a_redone_handler_replaces_a_command_whose_lost_effect_is_not_redone(shop, late):
+    lose(shop, DERIVED)
+    if late:
+        shop.call("cluster.accept", name="shop", cancel=True)
+    enqueue_again(shop, DERIVED, "db", payload="{}" if late else '{"invoice":2}')
+    shop.work()
+    machine = shop.node("n1").machine
+    old, new = machine.commands[DERIVED], machine.commands[f"{DERIVED}~reused-2"]
+    assert (shop.executions()[new.operation_id], redone_execution(machine, new)) == (1, f"{old.index}:{DERIVED}")
+
+
+def test_row_of_a_redone_handler_does_not_undo_an_operators_cancellation(shop):
+    saved = shop.save_database()
+    shop.order(DERIVED, "mail", in_s=60)
+    shop.work()
+    assert shop.call("command.cancel", id=DERIVED).done
+    shop.put_database(saved)
+    shop.work()
+    shop.call("cluster.accept", cancel=True)
+    enqueue_again(shop, DERIVED)
+    shop.work()
+    assert (shop.executions(), shop.database.operation_ids()) == ({"first": 1}, [])
 
 
 def test_redo_goes_on_with_the_effects_of_rows_that_return_and_an_acceptance_waits_for_it(shop):

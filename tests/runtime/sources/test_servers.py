@@ -5,6 +5,7 @@ import pytest
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.jepsen.sim.effects import ResourceClient
 from fencepost.jepsen.sim.table import SimTable
+from fencepost.outbox.capabilities import Occupied
 from fencepost.resources.common.errors import unavailable
 from fencepost.runtime.sources.address_watch import ASK_S
 
@@ -76,7 +77,7 @@ def test_commands_of_the_database_wait_for_its_source_and_others_go_on(shop, ser
     servers.ledger, servers.address, servers.source_is_down = "new", "new", True
     shop.work(15)
     assert (shop.executions(), causes(shop)) == ({"first": 1, "mail": 1}, [("db", "held"), ("shop", "unavailable")])
-    assert shop.call("cluster.accept", name="db").value["accepted"] == []
+    assert not shop.call("cluster.accept", name="db", apart=True).done
     assert "until source 'shop' is compared" in shop.call("command.get", id="lost").value["explanation"]
     servers.source_is_down = False
     shop.work()
@@ -120,16 +121,48 @@ def test_ledger_that_moves_first_has_the_source_follow_at_once(shop, servers):
     assert (shop.executions()["next"], "new" in servers.left) == (1, False)
 
 
-def test_ledger_that_was_moved_on_purpose_goes_on_once_it_is_named(shop, servers):
+def test_ledger_that_was_moved_on_purpose_goes_on_only_if_that_is_accepted(shop, servers):
     servers.ledger = "other"
     shop.order("next")
     shop.work(7)
     [finding] = shop.findings()
-    assert finding.remedy.endswith("fencepost cluster accept db")
-    assert (shop.call("cluster.accept").value["accepted"], shop.executions()["next"]) == ([], 0)
+    assert finding.remedy.endswith("fencepost cluster accept db --apart")
+    assert (shop.call("cluster.accept", name="db").value["accepted"], shop.executions()["next"]) == ([], 0)
     assert shop.follow(finding, cancel=False)
     shop.work()
     assert (shop.executions()["next"], shop.findings()) == (1, [])
+
+
+def test_answer_of_an_older_worker_does_not_make_the_server_count_as_left(shop, servers):
+    for servers.ledger in ("", "old"):
+        assert shop.call("cluster.check_losses").done
+    assert servers.left == {""}
+
+
+def test_source_is_compared_again_if_the_address_has_moved_only_for_a_moment(shop, servers, monkeypatch):
+    monkeypatch.setattr(SimTable, "reconnect", lambda _: setattr(servers, "address", "old"))
+    servers.address = "other"
+    shop.work(ASK_S + 1)
+    assert (servers.address, shop.call("cluster.check_losses").done) == ("old", True)
+
+
+def test_source_that_has_become_a_file_holds_no_ledger(shop, servers):
+    servers.address, servers.ledger = "", "restarted"
+    shop.kill("n1")
+    shop.order("next")
+    shop.work(3)
+    assert shop.executions()["next"] == 1
+
+
+def test_check_that_waits_for_the_handlers_connections_is_no_outage(shop, monkeypatch):
+    async def occupied(client, left=""):
+        raise Occupied("running handlers have all of its slots")
+
+    monkeypatch.setattr(ResourceClient, "_find_server", occupied)
+    shop.call("cluster.check_losses")
+    shop.order("next")
+    shop.work(3)
+    assert (shop.executions()["next"], shop.findings()) == (0, [])
 
 
 @pytest.mark.parametrize("method", ["cluster.check_losses", "cluster.redo"])

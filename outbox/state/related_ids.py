@@ -1,0 +1,36 @@
+"""The forms of the ids that relate a command to another one, so that it is recognised after a database's failover."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from uuid import UUID
+
+from .codec import OPERATION_ID_BYTES_MAX
+
+GENERATIONS_MAX = 9
+_SUFFIX = re.compile(r"~reused-([2-9])\Z")
+_TAG = "-8fe7-a90"
+"""The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
+
+
+def derived_id(*parts: str) -> str:
+    digits = str(UUID(bytes=hashlib.blake2b("\n".join(parts).encode(errors="replace"), digest_size=16).digest()))
+    return digits[:13] + _TAG + digits[22:]
+
+
+def is_derived(operation_id: str) -> bool:
+    """Whether it is the default id of a database handler's row, or a successor of one."""
+    return operation_id[13:22] == _TAG and len(original_of(operation_id)) == 36
+
+
+def original_of(operation_id: str) -> str:
+    return _SUFFIX.sub("", operation_id)
+
+
+def successor_of(operation_id: str) -> str:
+    """The id for a row whose own id is a lost row's. Empty if the suffix does not fit, or it was reused too often."""
+    generation = int(found[1]) + 1 if (found := _SUFFIX.search(operation_id)) else 2
+    successor = f"{original_of(operation_id)}~reused-{generation}"
+    fits = len(successor.encode(errors="replace")) <= OPERATION_ID_BYTES_MAX
+    return successor if fits and generation <= GENERATIONS_MAX else ""
