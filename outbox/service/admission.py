@@ -216,6 +216,11 @@ class Admission:
     def backlog(self, name: str) -> Backlog:
         return self._state.backlogs.get(name) or _EMPTY
 
+    def is_half_free(self, name: str) -> bool:
+        """Whether there is room for due commands to use another half of the resource's limits."""
+        limits, room = self.limits(name) or Limits(), self._due_room(name)
+        return 2 * room.commands >= limits.commands and 2 * room.payload_bytes >= limits.payload_bytes
+
     def scheduled_share(self, name: str) -> float:
         """The share of its limits that the resource's scheduled commands use."""
         return self._share(name, _SCHEDULED)

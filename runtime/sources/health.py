@@ -45,7 +45,7 @@ class SourceHealth:
             failure=Cause(*progress.failure) if progress.state == "unavailable" else None,
             holding=[
                 Hold(reason, full, progress.relayed_ns.get(key.partition("\n")[0], self._started_ns), held_ns[full])
-                for key, (_, reason, full, _) in holding.items()
+                for key, (_, reason, full, *_) in holding.items()
             ],
             feeds={*progress.relayed_ns, *progress.postponing, *held_ns},
             waiting_since_ns=None if is_starting else self._waiting_since_ns(survey),

@@ -43,6 +43,8 @@ class Pause(NamedTuple):
     """The resource that lacks room."""
     own_load: int = 0
     """The load of the rows' own resource at that time. It matters if ``full`` is the resource of their follow-ups."""
+    was_refused: bool = False
+    """Whether admission has refused a row. The loads are then those after the batch's commit, and may have fallen."""
 
 
 class _Wait(NamedTuple):
@@ -178,22 +180,26 @@ class Window:
             self._wait(command)
         elif resource not in self.paused:
             full = self._admission.full_target((resource, command.effect)) or resource
-            self.paused[resource] = Pause(self._load(full), reason, full, self._load(resource))
+            self.paused[resource] = Pause(self._load(full), reason, full, self._load(resource), was_refused=True)
 
     def resume(self, now_ns: int, *, anyway: bool) -> bool:
-        """End the pauses whose load has halved. Returns whether reading must start again at the first row."""
+        """End the pauses whose load has halved, or is at most half of the limit that was met.
+
+        Returns whether reading must start again at the first row.
+        """
         # Also resume a resource after a delay, since stuck commands may keep its load from ever halving.
         if refill := now_ns >= self._refill_at_ns:
             self._refill_at_ns = now_ns + _REFILL_NS
         if len(self._grown) > RESOURCE_COMMANDS_MAX:
             self._grown.clear()
-        for key, (before, _, full, own_before) in list(self.paused.items()):
+        for key, (before, _, full, own_before, was_refused) in list(self.paused.items()):
             is_lane = "\n" in key
             own = self._load(key)
             load = own if is_lane else self._load(full)
             # The resource of the follow-ups may have room although most of its load is stuck.
             has_halved = load <= before // 2 or (load < before and own <= own_before // 2)
-            if has_halved or (refill and not is_lane and own < RESOURCE_COMMANDS_MAX):
+            has_room = was_refused and self._admission.is_half_free(full)
+            if has_halved or has_room or (refill and not is_lane and own < RESOURCE_COMMANDS_MAX):
                 self._grown[key], anyway = min(before * _GROWTH, LANE_COMMANDS_MAX), True
                 del self.paused[key]
         if refill or len(self.waiting) <= FEW_LANES:

@@ -99,6 +99,24 @@ def test_pause_for_the_room_of_follow_ups_ends_when_there_is_room_and_either_loa
     assert (cluster.resume(), not cluster.window.paused) == (ends, ends)
 
 
+@pytest.mark.parametrize(("left", "ends"), [(4, True), (5, False)])
+def test_pause_ends_at_half_of_the_limit_although_commands_had_finished_before_it_began(cluster, left, ends):
+    """The relay learns of a refusal only once the rest of its batch is committed."""
+    cluster.limits = Limits(commands=8)
+    assert not cluster.resume()
+    cluster.relay(["stuck"] * left)
+    cluster.window.hold(Command("", "cards", "charge", "", b"{}"), NOW, "the limit of 8 is reached")
+    assert (cluster.resume(), not cluster.window.paused) == (ends, ends)
+
+
+def test_pause_at_the_relays_own_limit_lasts_although_the_resource_has_room(cluster):
+    weighs_100 = b" " * 99 * COMMAND_BYTES
+    cluster.limits = Limits(commands=50_000, payload_bytes=1 << 40)
+    assert not cluster.resume()
+    assert cluster.relay([f"stuck {number}" for number in range(201)], weighs_100) == 200
+    assert not cluster.resume()
+
+
 def test_counting_the_rows_that_do_not_fit_pauses_nothing(cluster):
     cluster.relay(["stuck"] * 1995)
     rows = [Command("", "cards", "charge", "stuck", b"{}", time) for time in [0] * 8 + [NEXT_WEEK]]
