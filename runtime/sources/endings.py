@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from itertools import chain, pairwise
 from typing import Any
 
-from ...outbox.dispatch.scans import in_slices
 from ...outbox.state import codec
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import _id_of
@@ -34,6 +33,7 @@ SUCCESS_PAUSE_S = 0.1
 """The pause if only successes wait that have nothing to do with a follow-up. Under load, they go with the stamps."""
 SCANNED_AT_ONCE = 4096
 """A write that fills a gap ends when it has this many endings."""
+VISITED_AT_ONCE = 1000
 _SUCCEEDED = CommandState.SUCCEEDED
 _NAMING = (codec.CANCEL, codec.ABANDON, codec.DISCARD, codec.LOSSES)
 """The entries that can change an ended command without having it in their result."""
@@ -231,7 +231,7 @@ def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandR
     archive, ended = machine.archive, list(machine.ended)
     first = end = archive.next_number
     tables = *machine.pending.values(), *machine.dead.values(), *machine.failed_follow_ups.values()
-    yield from in_slices(chain(*map(dict.values, tables)))
+    yield from _in_parts(list(chain(*map(dict.values, tables))))
     while first > archive.first:
         first -= 1
         if any(run.finished_ns < since_ns for *_, run, _ in archive.members(first)):
@@ -240,4 +240,8 @@ def _candidates(machine: OutboxMachine, since_ns: int) -> Iterator[list[CommandR
     for number in range(first, end):
         members = list(archive.members(number)) if number >= archive.first else []
         yield [archive.record(number, at) for *_, run, at in members if run.finished_ns >= since_ns]
-    yield from in_slices(ended)
+    yield from _in_parts(ended)
+
+
+def _in_parts(commands: list[CommandRecord]) -> Iterator[list[CommandRecord]]:
+    return (commands[first : first + VISITED_AT_ONCE] for first in range(0, len(commands), VISITED_AT_ONCE))
