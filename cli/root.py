@@ -31,6 +31,7 @@ cluster = FencepostGroup(
         "losses": ".commands.cluster.losses:losses",
         "redo": ".commands.cluster.losses:redo",
         "accept": ".commands.cluster.losses:accept",
+        "allow": ".commands.cluster.drill:allow",
         "upgrade": ".commands.cluster.upgrade:upgrade",
         "recover": ".commands.cluster.recover:recover",
     },

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, cast
 from ..base.errors import ResourceUnavailable
 from ..base.token import FencingToken
 from .resource import Attempt, Found, Resource
+from .sighting import Sighting
 
 
 class Success(NamedTuple):
@@ -48,6 +49,8 @@ class Capabilities:
     """Whether its methods only wait for a thread of its own. Any loop may then call them, and none is held up."""
     _has_ledger = False
     """Whether :meth:`_look_up_successes` can tell which effects the target has lost. A claim may change it."""
+    _address = ""
+    """Where its settings say that the target is."""
 
     def remedy(self, error: str) -> str:
         """What an operator can do about an outcome's error; empty if nothing is known."""
@@ -82,6 +85,13 @@ class Capabilities:
         Raises :class:`ResourceUnavailable` if ``server`` is given, and another one answers.
         """
         return [Found.UNKNOWN] * len(successes)
+
+    async def _sight(self, *, watch: bool) -> Sighting:
+        """Which target it leads to, and with ``watch`` who uses that. Needs no ``open``, and writes nothing.
+
+        Only a drill calls this, before anything else.
+        """
+        return Sighting(address=self._address)
 
     def take_over(self, previous: Any) -> None:
         """After a reload, keep state of the adapter of the same class that this one replaces.

@@ -55,6 +55,9 @@ from ..raft.node.reads import LocalReads
 from ..raft.node.snapshots import SnapshotKeeper
 from ..transport.wire.handshake import LocalNode
 from ..transport.wire.history import founder_name
+from .drill.allowing import DrillCalls
+from .drill.permits import Drill
+from .drill.sources import guarded
 from .embedding.applying import ProposalApplier
 from .embedding.disk.driver import DiskDriver
 from .embedding.endings import Deliveries, MachineResource
@@ -120,6 +123,12 @@ class WiredNode:
         )
         definitions = ports.definitions()
         self.runtime = ports.runtime()
+        self.drill = Drill(
+            directory,
+            lambda: self.applier.cluster.counterparts,
+            lambda: self.effects.resources,
+            lambda: {name: each.connect for name, each in self.sources.sources.copy().items()},
+        )
         self.effects = EffectsCoordinator(
             node_id=directory.node_id,
             holder=f"{directory.node_id}/{directory.instance_id}/{directory.boot}/{process}",
@@ -134,12 +143,13 @@ class WiredNode:
             clock=self.clock,
             randomness=ports.randomness,
             loop=ports.event_loop,
+            permits=self.drill,
         )
         self.effects.redefine(definitions)
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)
         loop.turn_away = self.transport.turn_away
-        self.peers = PeerAddresses(self.raft, settings.peers, self.transport.set_peers)
+        self.peers = PeerAddresses(self.raft, settings.peers, self.transport.set_peers, lambda: self.drill.is_on)
         self.peers.warn()
         self.peers.follow()
         self.entries = loop.entries = LogReader(store=self.log_store, runner=ports.runner("entries"), loop=loop)
@@ -192,8 +202,9 @@ class WiredNode:
         # The order matters: clients are answered before effects start, so clients can send more while the effects run.
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
-        self.sources = SourceCoordinator(
-            ports.sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
+        sources = {name: guarded(self.drill, name, each) for name, each in ports.sources.items()}
+        self.sources: SourceCoordinator = SourceCoordinator(
+            sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
         )
         loop.observe(self.sources)
         stalls = StallWatch(loop, self.transport, self.handover, ports.randomness)
@@ -211,6 +222,7 @@ class WiredNode:
             nodes=nodes,
             stalled=lambda: {node: report.reason for node, report in sorted(stalls.reports().items())},
             stall_after_ns=settings.stall_after_ns,
+            amend=self.drill.amend,
         )
         loop.observe(self.health.progress)
         loop.observe(self.health)
@@ -254,7 +266,7 @@ class WiredNode:
         self.settings = settings
         self.peers.configure(settings.peers)
         self.effects.redefine(definitions)
-        self.sources.redefine(sources)
+        self.sources.redefine({name: each and guarded(self.drill, name, each) for name, each in sources.items()})
         self.loop.wake()
 
     def _recover(self, ports: Ports, loaded: Loaded) -> None:
@@ -328,13 +340,14 @@ class WiredNode:
         self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope", SCOPES_LEVEL))
         handlers = (
-            *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),
+            *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.drill)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
             CommandCalls(
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
             rows,
+            DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
             RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),

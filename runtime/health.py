@@ -57,7 +57,10 @@ class HealthMonitor(LoopObserver):
         nodes: NodeWatch,
         stalled: Callable[[], dict[str, str]],
         stall_after_ns: int,
+        amend: Callable[[list[Finding]], list[Finding]],
     ) -> None:
+        """``amend`` gives a drill its findings."""
+        self._amend = amend
         self._loop = loop
         self._machine = machine
         self._effects = effects
@@ -83,7 +86,7 @@ class HealthMonitor(LoopObserver):
     def findings(self) -> list[Finding]:
         """Assess now, and update the health of each resource and source. A follower knows only part of the facts."""
         facts = self._facts()
-        found = assess(facts)
+        found = self._amend(assess(facts))
         for session in self._effects.sessions():
             session.dispatcher.health.show(found, facts.now_ns)
         for health in self._sources.health().values():

@@ -23,9 +23,18 @@ class PeerAddresses(LoopObserver):
 
     The log decides who is a member. A member's address in the configuration file is tried first, and then its address
     in the log. A joining node dials the peers in its configuration file.
+
+    A drill dials only the addresses in its log, because its files may be copies of those of the living nodes.
     """
 
-    def __init__(self, raft: Raft, configured: Mapping[str, str], set_peers: Callable[..., None]) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        configured: Mapping[str, str],
+        set_peers: Callable[..., None],
+        is_drill: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_drill = is_drill
         self._raft = raft
         self._configured = dict(configured)
         self._set_peers = set_peers
@@ -48,7 +57,8 @@ class PeerAddresses(LoopObserver):
             return dict(self._configured)
         # A leader still has to tell departing members of their removal.
         wanted = [*configuration.members, *self._raft.departing]
-        found = {node: self._configured.get(node) or configuration.address(node) for node in wanted}
+        configured = {} if self._is_drill() else self._configured
+        found = {node: configured.get(node) or configuration.address(node) for node in wanted}
         return {node: address for node, address in found.items() if address and node != self._raft.node_id}
 
     def warn(self) -> None:

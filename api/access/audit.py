@@ -15,7 +15,7 @@ BATCH_S = 0.1
 """Submissions, proposals and denials are collected for this long, so that one audit line covers many of them."""
 IDS_PER_LINE = 128
 _VALUE_CHARACTERS = 1024
-_PARAMETERS = "id node address learner target resource mode owner scope name roles serial as dry_run".split()  # noqa: SIM905 - one line
+_PARAMETERS = "id node address learner target resource mode owner scope name names roles serial as dry_run".split()  # noqa: SIM905 - one line
 """Only these request parameters are logged. Other parameters may hold secrets or payloads."""
 
 Caller = tuple[Principal, str]

@@ -17,6 +17,7 @@ from ...outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from ...outbox.dispatch.context import ManagedResource
 from ...outbox.dispatch.coordinator import EffectsCoordinator
 from ...outbox.dispatch.modes import modal, mode_json
+from ...outbox.dispatch.permits import Permits
 from ...outbox.resource import Fence, FenceMode, ReleasableResource, Resource
 from ..method import serves
 from ..resources import (
@@ -68,6 +69,7 @@ class FenceCalls:
         for name, resource in self._effects.resources.items():
 
             async def ask(name: str = name, resource: Resource = resource) -> Fence | None:
+                await self._effects.permits.admit(name, resource)
                 async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r} when asked for its fence"):
                     await resource.open()
                     return checked_fence(name, await resource.fence())
@@ -84,7 +86,9 @@ class ModeCalls:
         runtime: EffectsRuntime,
         authority: Callable[[], Authority | None],
         time_ns: Callable[[], int] = time.time_ns,
+        permits: Permits | None = None,
     ) -> None:
+        self._permits = permits or Permits()
         self._resources = resources
         self._runtime = runtime
         self._authority = authority
@@ -97,7 +101,13 @@ class ModeCalls:
 
     @serves(ReleaseResource)
     def release(self, request: ReleaseResource, reply: Reply[Release]) -> None:
-        self._runtime.run(partial(release, self._resource(request.resource), self._authority(), request.owner), reply)
+        resource, authority = self._resource(request.resource), self._authority()
+
+        async def ask() -> Release:
+            await self._permits.admit(request.resource, resource)
+            return await release(resource, authority, request.owner)
+
+        self._runtime.run(ask, reply)
 
     @serves(SetMode)
     def mode(self, request: SetMode, reply: Reply[ResourceMode]) -> None:
@@ -114,6 +124,7 @@ class ModeCalls:
             raise NotLeader("only a leader that holds the resource's fence can change its mode", next_step="ask again")
 
         async def ask() -> ResourceMode:
+            await self._permits.admit(name, resource)
             await resource.open()
             if not wanted or authority is None:
                 report = await found.mode()

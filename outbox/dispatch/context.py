@@ -19,6 +19,7 @@ from .calls.runtime import GuardedRuntime
 from .definition import Definition
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
+from .permits import Permits
 from .proposing import NodeLoop
 from .sources import SourceGate
 
@@ -61,6 +62,7 @@ class EffectsContext:
     late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
     gate: SourceGate = field(default_factory=SourceGate)
+    permits: Permits = field(default_factory=Permits)
     gate_closed: Cause | None = None
     """Why the gate is closed in this term; None if it is open."""
     step_down_reasons: dict[str, str] = field(default_factory=dict)

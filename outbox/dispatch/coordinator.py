@@ -36,6 +36,7 @@ from .definition import Definition
 from .explanations import own_reason, pause_warnings, unread_reason
 from .limits import backlog_status
 from .modes import seen_mode
+from .permits import Permits
 from .proposing import NodeLoop
 from .replacements import Replacements
 from .resource_session import ResourceSession
@@ -67,9 +68,11 @@ class EffectsCoordinator:
         retention: Retention,
         foreign_on_end: OnEndByEffect,
         require_level: Callable[[str, int], None],
+        permits: Permits | None = None,
     ) -> None:
         """``holder`` identifies this process, also across restarts. The resources come from :meth:`redefine`."""
         self.holder = holder
+        self.permits = permits or Permits()
         self._incarnation = incarnation
         self._node_loop = node_loop
         self._machine = machine
@@ -100,6 +103,7 @@ class EffectsCoordinator:
             randomness=randomness,
             loop=loop,
             on_late=self._keep_late,
+            permits=self.permits,
         )
         self.managed = self._context.resources
         self.replacements = Replacements(self._context, foreign_on_end)
@@ -126,8 +130,8 @@ class EffectsCoordinator:
 
     @property
     def resources(self) -> dict[str, Resource]:
-        """The adapters that are in use."""
-        return {name: managed.resource for name, managed in self.managed.items()}
+        """The adapters that are in use. Readable from any thread."""
+        return {name: managed.resource for name, managed in self.managed.copy().items()}
 
     # -- LoopObserver -----------------------------------------------------------------------------
 

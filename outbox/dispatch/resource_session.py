@@ -322,6 +322,7 @@ class ResourceSession:
         variables = self._variables() if self._before else {}
 
         async def claim() -> Fence | None:
+            await self._context.permits.admit(self.name, resource)
             if self._before:
                 async with bounded(policy.timeout_ns / 1e9, "before_activation"):
                     await self._before(variables, self._authority.valid)
@@ -418,7 +419,10 @@ class ResourceSession:
         self.claim_failures += 1
         delay = backoff(CLAIM_RETRY_MIN_S, CLAIM_RETRY_MAX_S, self.claim_failures - 1)
         code = error.code if isinstance(error, FencepostError) else type(error).__name__
-        _LOG.warning("resource not active", resource=self.name, code=code, error=text_of(error), retry_s=delay)
+        if self._context.permits.withholds(self.name):
+            self._cancel_timers()  # Another leader would have to wait for the operator too.
+        else:
+            _LOG.warning("resource not active", resource=self.name, code=code, error=text_of(error), retry_s=delay)
         self.retry = self._context.loop.call_later(delay, self._context.node_loop.guarded(self.claim))
 
     def _overdue(self) -> None:

@@ -53,7 +53,7 @@ class FileResource(BoundedAdapter):
         calls: Calls | None = None,
     ) -> None:
         super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
-        self._path = os.path.abspath(settings.path)
+        self._path = self._address = os.path.abspath(settings.path)
         self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._store = FileStore(self.name, self._path, cluster_id, settings.kept, calls or Calls())
         self._thread = ResourceThread(self.name)

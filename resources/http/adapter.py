@@ -36,6 +36,7 @@ from ..common.http.secrets import Secrets, origin
 from ..common.ledger.modes import check_step
 from ..common.ledger.query import Lookup, past_horizon
 from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
+from ..common.server_url import place_of
 from ..common.templates.template import NotBindable, Values
 from .answer import StoredErrors, is_busy, may_deny, outcome_of
 from .effect import RequestTemplate, joined, key_of
@@ -78,6 +79,7 @@ class HttpResource(LocalFenceAdapter):
         self._settings = settings
         name, effects = self.name, settings.effects
         url = self._url = settings.address(environment)
+        self._address = place_of(url)
         forward_proxy = settings.proxy_address(environment)
         secret_headers = settings.secret_headers(environment)
         tls = settings.client_tls(name, encrypted=uses_tls(url, forward_proxy))

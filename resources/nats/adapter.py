@@ -17,6 +17,7 @@ from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Gu
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import unavailable
 from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
+from ..common.server_url import place_of
 from ..common.templates.template import NotBindable
 from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool
 from .message import MessageTemplate, message_id, overlaps
@@ -56,6 +57,7 @@ class NatsResource(LocalFenceAdapter):
         # NATS may negotiate TLS whether the URL starts with nats:// or tls://.
         tls = settings.client_tls(self.name, encrypted=True)
         url = settings.address(environment)
+        self._address = f"{place_of(url)} {settings.stream}"
         self._pool = Pool(self.name, url, settings.connect_timeout_ns, settings.answer_timeout_ns, tls)
         self._templates = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._subjects: list[str] = []

@@ -18,6 +18,7 @@ from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
+from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.errors import unavailable
 from ..common.ledger.decisions import Decisions
@@ -45,6 +46,7 @@ from .errors import sqlstate
 from .guard import Guard
 from .ledger_connection import LedgerConnection
 from .reader import LedgerReader
+from .sighting import sight
 from .tables import Dedupe
 
 if TYPE_CHECKING:
@@ -100,7 +102,7 @@ class PostgresResource(LedgerAdapter):
         self._guard = Guard(name)
         self._lookups = Lookups()
         self._lock = asyncio.Lock()
-        spare = PostgresConnection(name, url, bounds=bounds, tls=settings)
+        spare = self._spare = PostgresConnection(name, url, bounds=bounds, tls=settings)
         self._reader = LedgerReader(name, spare, self._connection, self._lock)
 
     @property
@@ -132,6 +134,10 @@ class PostgresResource(LedgerAdapter):
         if await self._connection.open() is not self._catalog.described_on:
             async with self._connection.transaction() as connection:
                 await self._catalog.describe(connection, strictly=strictly)
+
+    async def _sight(self, *, watch: bool) -> Sighting:
+        self._spare.for_drill()
+        return await sight(self._connection, watch=watch)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock, self._fenced(token, holder, claiming=True) as (connection, stored, newest):

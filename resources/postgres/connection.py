@@ -14,7 +14,7 @@ import contextlib
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
@@ -43,6 +43,9 @@ _log = get_logger(__name__)
 
 ANSWER_MARGIN_S = 2.0
 """How much longer than the server's own timeout the client waits. A server that is still silent is down or frozen."""
+
+DRILL_APPLICATION = "fencepost (drill) "
+"""Begins the ``application_name`` of a drill's sessions, which are no sign of a living cluster."""
 
 _TRY_SETTING = "SELECT set_config($1, $2, true) <> '0' WHERE current_setting($1, true) IS NOT NULL"
 
@@ -126,6 +129,8 @@ class PostgresConnection:
     def __init__(self, name: str, url: str, *, bounds: PostgresBounds, tls: TlsFiles) -> None:
         self._name = name
         self._connector = Connector(url, tls=tls, timeout_s=bounds.connect_ns / 1e9)
+        self._another = partial(PostgresConnection, name, url, bounds=bounds, tls=tls)
+        self._application = f"fencepost {name}"
         self._bounds = bounds
         self._session: Session | None = None
         self._begin = BEGIN
@@ -149,6 +154,12 @@ class PostgresConnection:
     @cached_property
     def _asyncpg(self) -> Any:
         return library(self._name, "postgres", "asyncpg")
+
+    def for_drill(self) -> PostgresConnection:
+        """Mark this connection's later sessions as a drill's. Returns another such connection that prepares nothing."""
+        other = self._another()
+        other._application = self._application = DRILL_APPLICATION + self._name
+        return other
 
     # -- opening -----------------------------------------------------------------------------------
 
@@ -178,7 +189,7 @@ class PostgresConnection:
         _ = self._asyncpg
         timeout_s = self._bounds.statement_ns / 1e9 + ANSWER_MARGIN_S
         try:
-            return await self._connector.connect(self._check_server, f"fencepost {self._name}", timeout_s)
+            return await self._connector.connect(self._check_server, self._application, timeout_s)
         except UnusableUrl as error:
             fix = f"correct url or url_env under [resources.{self._name}]"
             raise misconfigured(self._name, f"its url {error}", fix) from None

@@ -29,6 +29,7 @@ from ..common.outcomes import (
     unknown_effect,
     waits,
 )
+from ..common.server_url import place_of
 from ..common.templates.template import NotBindable
 from . import script as script
 from .connection import RedisConnection
@@ -72,6 +73,7 @@ class RedisResource(LedgerAdapter):
         self._templates = {effect: Template(name, effect, each.commands) for effect, each in settings.effects.items()}
         undo = sorted({needed for each in self._templates.values() for needed in each.undo_commands})
         probes = [(command, f"{prefix}probe", *rest) for command, *rest in map(str.split, undo)]
+        self._address = place_of(settings.address(environment))
         self._connection = RedisConnection(
             name,
             settings.address(environment),

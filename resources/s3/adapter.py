@@ -71,6 +71,7 @@ class S3Resource(BoundedAdapter):
         super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
         self._settings = settings
         place, credentials = settings.access(environment)
+        self._address = f"{place.endpoint} {place.region} {place.bucket} {place.key}"
         self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._object = S3Object(
             self.name, place, credentials, settings.connect_timeout_ns, settings.answer_timeout_ns, time_ns

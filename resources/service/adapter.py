@@ -20,6 +20,7 @@ from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
 from ...outbox.capabilities import Occupied, Success
 from ...outbox.resource import WORKER_LOST, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
+from ...outbox.sighting import Sighting
 from ...outbox.state.codec import OMITTED_RESULT
 from ..common.adapter import fence_of
 from ..common.errors import OtherServer, as_outage, other_server, unavailable
@@ -143,6 +144,12 @@ class ServiceResource(HandlerAdapter):
         """Close the connections. Calls in flight are cut off and may have been applied. Safe to call twice."""
         await self._stop_watching()
         await self._client.close()
+
+    async def _sight(self, *, watch: bool) -> Sighting:
+        await self.open()
+        await self._describe(*_NOBODY)
+        seen = (await self._look_up(sight="users" if watch else "database")).sighting if self._has_ledger else None
+        return (seen or Sighting())._replace(address=self._url)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         """Claim the resource, which requires that a worker answers.

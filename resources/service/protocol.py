@@ -19,6 +19,7 @@ from ...base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCl
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Found, Guarantee
+from ...outbox.sighting import Sighting
 
 CALL_HEADER = "Fencepost-Call"
 SIGNATURE_HEADER = "Fencepost-Signature"
@@ -186,6 +187,8 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     """For ``look_up``: the only server that may answer."""
     find_server: bool = False
     """For ``look_up``: the leader only asks which server answers. An older worker then names none."""
+    sight: Literal["", "database", "users"] = ""
+    """For ``look_up``: a drill asks which database this is, or also who uses it. An older worker does not say."""
     left: str = ""
     """A server that has lost the database's address. The worker gives up its connections to it."""
 
@@ -234,6 +237,8 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
     """For ``look_up``: a key of :data:`FINDINGS` for each success, in their order."""
     server: str = ""
     """For ``look_up`` with ``find_server``."""
+    sighting: Sighting | None = None
+    """For ``look_up`` with ``sight``."""
     fence: LedgerFence | None = None
     outcomes: list[Verdict] = []
     """For ``execute_batch``: one for each command, in their order."""

@@ -18,6 +18,7 @@ from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.capabilities import Success
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
+from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
 from ..common.errors import as_outage
 from ..common.ledger.decisions import Decisions
@@ -42,6 +43,7 @@ from .batch import Batch
 from .connection import SqliteConnection
 from .effect import Statement, TableMissing
 from .guard import Guard
+from .sighting import sight
 
 if TYPE_CHECKING:
     from .settings import Settings
@@ -107,6 +109,10 @@ class SqliteResource(LedgerAdapter):
         """
         self._thread.start()
         await self._thread.call(self._open)
+
+    async def _sight(self, *, watch: bool) -> Sighting:
+        self._thread.start()
+        return await self._thread.call(lambda: sight(self.name, self._settings.path.absolute(), watch=watch))
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         return await self._thread.call(self._claim, token, holder)

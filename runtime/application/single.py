@@ -13,14 +13,17 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+from ...base.drills import is_drill
 from ...base.errors import ConfigurationError, DirectoryEmpty, DirectoryLocked, FencepostError
 from ...base.forks import PerProcess
 from ...base.logs import get_logger
 from ...base.loop_thread import LoopThread
 from ...base.settings import parse_address
-from ...storage.directory.formatting import IDENTITY, Identity
-from ...storage.directory.identity import ensure_identity
+from ...storage.directory.formatting import IDENTITY, RESTORING, Identity
+from ...storage.directory.identity import ensure_identity, read_identity
+from ...storage.disk import RealDisk
 from ..config.cluster_files import HTTP_PORT_OFFSET, client_address
+from ..drill.permits import Part
 from ..embedding.running_node import RunningNode, as_error
 from ..embedding.settings import NodeSettings
 from ..sources.ownership import check_claim, check_owner
@@ -82,6 +85,8 @@ class SingleNode:
         self._taken_in = 0
         """The revision of the outbox that the node was last given."""
         self._create_tables = create
+        self._created: set[str] = set()
+        """The sources of a drill whose tables were created, which waits until they are allowed."""
         self._runtime: Runtime | None = None
         # The node has a thread of its own, so that a request or handler that blocks cannot stall it.
         self._thread = PerProcess(lambda: LoopThread("fencepost-node"), lambda _: self._forked())
@@ -170,7 +175,8 @@ class SingleNode:
         for source in sources:
             source.connector(os.environ)
         await self._take_over()
-        if self.node is None and self._create_tables:  # The other process may not have got that far.
+        # The other process may not have got that far.
+        if self.node is None and self._create_tables and not _holds_drill(self._data_dir):
             for source in sources:
                 await create_table(source)
         self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
@@ -210,6 +216,7 @@ class SingleNode:
                 await asyncio.wait([stopped, stopping], timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED)
                 if revision == self._outbox._revision:  # Otherwise a module may be halfway through its definitions.
                     await self._take_in()
+                await self._create_allowed_tables(node)
         finally:
             self.node = None
             await node.close()
@@ -220,11 +227,19 @@ class SingleNode:
         if self.node is not None and self._taken_in != (revision := self._outbox._revision):
             server = self.node._started.server
             for name, source in self._outbox._source_settings().items():
-                if self._create_tables and name not in server.configuration.sources:
+                if self._create_tables and name not in server.configuration.sources and not server.drill.is_on:
                     with suppress(FencepostError):  # The reload or the relay reports it, and other work goes on.
                         await create_table(source)
             await server.reloader.extend(self._outbox._add_to)
             self._taken_in = revision
+
+    async def _create_allowed_tables(self, node: Node[Any, Any]) -> None:
+        if self._create_tables and (drill := node._started.server.drill).is_on:
+            for name, source in self._outbox._source_settings().items():
+                if name not in self._created and drill.is_confirmed(Part("source", name)):
+                    self._created.add(name)
+                    with suppress(FencepostError):  # The relay reports it, and other work goes on.
+                        await create_table(source)
 
     async def _take_over(self) -> None:
         """Start the node, unless another process has its directory."""
@@ -238,7 +253,7 @@ class SingleNode:
         with suppress(DirectoryLocked):
             owners = {}
             with ensure_identity(self._data_dir, self._new) as identity:
-                for name, source in self._outbox._source_settings().items():
+                for name, source in () if is_drill(identity.origin) else self._outbox._source_settings().items():
                     if self._create_tables:
                         await create_table(source)
                     owners[name] = await check_owner(source, identity, self._data_dir)
@@ -263,6 +278,13 @@ class SingleNode:
         own = Owner(directory.cluster_id, directory.incarnation, raft.current_term)
         for name, state in states.items() if len(raft.configuration.voters) == 1 else ():
             check_claim(name, state, own, self._data_dir, raft.log.last_time_ns)
+
+
+def _holds_drill(data_dir: Path) -> bool:
+    """A directory that is still being restored may become one."""
+    if (data_dir / RESTORING).exists():
+        return True
+    return (data_dir / IDENTITY).exists() and is_drill(read_identity(RealDisk(), data_dir).origin)
 
 
 def _done() -> Future[None]:

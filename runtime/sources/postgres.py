@@ -20,10 +20,12 @@ from itertools import starmap
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from ...outbox.sighting import Sighting
 from ...resources.common.errors import unavailable
 from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session
 from ...resources.postgres.server import SERVER
+from ...resources.postgres.sighting import sight
 from .postgres_connection import SourceConnection
 from .postgres_schema import (
     ENDINGS_MIGRATION,
@@ -255,6 +257,9 @@ class PostgresTable:
     async def create(self, schema: str = "") -> Location:
         async with self._connection.transaction() as session:
             return await create_tables(session, self._name, schema)
+
+    async def sight(self, *, watch: bool) -> Sighting:
+        return (await sight(self._connection, watch=watch))._replace(shows_users=True)
 
     async def owner(self) -> Owner | None:
         return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)

@@ -18,7 +18,9 @@ from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError, ResourceUnavailable
 from ...base.logs import get_logger
+from ...outbox.sighting import Sighting
 from ...resources.sqlite.connection import SqliteConnection, has_wal_reset_bug, primary_code
+from ...resources.sqlite.sighting import sight
 from .table import (
     ADDED_COLUMNS,
     BATCH_BYTES,
@@ -230,6 +232,9 @@ class SqliteTable:
             raise ConfigurationError(f"source {self._name!r}: SQLite has no schemas", next_step="omit --schema")
         self._connection = self._connect(busy_timeout_ms=_CREATE_TIMEOUT_MS)
         return Location("fencepost_outbox", migrated=await self._transact(work, write=True, create=True))
+
+    async def sight(self, *, watch: bool) -> Sighting:
+        return await asyncio.wrap_future(self._thread.submit(sight, self._name, self._path, watch=watch))
 
     async def owner(self) -> Owner | None:
         found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from ...base.backoff import backoff
 from ...base.errors import ConfigurationError, NotFound, OperationIdReused, StaleLeader, WrongCluster
 from ...base.metadata import BYTES_MAX
+from ...outbox.sighting import Sighting
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
 from ...outbox.state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 
@@ -300,6 +301,9 @@ class Table(Protocol):
 
     async def create(self, schema: str = "") -> Location:
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
+
+    async def sight(self, *, watch: bool) -> Sighting:
+        """Which database this is, and with ``watch`` who uses it. Writes nothing. Only a drill calls this, first."""
 
     async def owner(self) -> Owner | None:
         """The leader that claimed the table last, if any."""

@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ...base.drills import DRILL_ORIGIN, is_drill
 from ...base.errors import ConfigurationError, StorageError
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, decode_configuration, encode_configuration
@@ -171,6 +172,7 @@ def force_recovery(
             write_state(disk, root / INSTANCES, INSTANCES, {})
             voters = decode_configuration(underway.entry.data).voters
             origin = f"forced recovery of {identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
+            origin = DRILL_ORIGIN + origin if is_drill(identity.origin) else origin
             raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin, excluded="")
             write_identity(disk, root / IDENTITY, raised)
         _finish(disk, root)

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from ...base.drills import DRILL_ORIGIN
 from ...base.errors import ConfigurationError, DirectoryOccupied
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, ConfigurationInvalid, check_configuration, leave_joint
@@ -87,6 +88,23 @@ def restored_configuration(before: Configuration, members: Mapping[str, str] | N
     return made
 
 
+def drill_configuration(before: Configuration, members: Mapping[str, str] | None) -> Configuration:
+    """Like :func:`restored_configuration`, but with none of the addresses at which the living nodes listen."""
+    if members is None and len(before.members) > 1:
+        raise ConfigurationError(
+            f"a drill must not contact the living nodes {', '.join(before.members)}; nothing was written",
+            next_step=f"name its own nodes and addresses, such as:  --nodes {before.members[0]}=HOST:PORT",
+        )
+    made = restored_configuration(before, members or dict.fromkeys(before.members, ""))
+    living = {address: node for node, address in before.addresses}
+    if len(made.members) > 1 and (taken := next((each for _, each in made.addresses if each in living), "")):
+        raise ConfigurationError(
+            f"{taken} is the address of the living node {living[taken]}; nothing was written",
+            next_step="give the nodes of the drill addresses of their own",
+        )
+    return made
+
+
 def restore_directory(
     path: str | os.PathLike[str],
     file: BackupFile,
@@ -95,6 +113,7 @@ def restore_directory(
     configuration: Configuration,
     incarnation: int,
     read_state: Callable[[Iterator[bytes]], object],
+    drill: bool = False,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
 ) -> Restored:
@@ -119,7 +138,7 @@ def restore_directory(
     try:
         _refuse_occupied(disk, root)
         identity = Identity(file.label.cluster_id, incarnation, node_id, entropy(16).hex(), configuration.voters)
-        identity = identity._replace(origin=_origin(file.label))
+        identity = identity._replace(origin=(DRILL_ORIGIN if drill else "") + _origin(file.label))
         snapshot = file.label.snapshot._replace(configuration=configuration)
 
         def fill() -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ...base.drills import is_drill
 from ...base.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
 from ...base.levels import FIRST_LEVEL
 from ...base.logs import get_logger
@@ -29,6 +30,8 @@ _log = get_logger("fencepost.storage")
 LOCK = "lock"
 IDENTITY = "identity"
 IDENTITY_FORMAT = 2
+DRILL_FORMAT = 3
+"""The fields of format 2. Versions that would use a drill's resources without permission refuse this number."""
 FORMATTING = "identity.new"
 RESTORING = "identity.restoring"
 """Marks an unfinished restore."""
@@ -69,11 +72,12 @@ def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     body = {name: value for name, value in identity._asdict().items() if value or name not in ("origin", "excluded")}
     if identity.machine_version == 1:
         del body["machine_version"]
-    if identity.level == FIRST_LEVEL:
+    version = DRILL_FORMAT if is_drill(identity.origin) else IDENTITY_FORMAT
+    if identity.level == FIRST_LEVEL and version != DRILL_FORMAT:
         del body["level"]
         write_state(disk, path, IDENTITY, body)
     else:
-        write_state(disk, path, IDENTITY, {**body, "needs": FIRST_VERSIONS[identity.level]}, IDENTITY_FORMAT)
+        write_state(disk, path, IDENTITY, {**body, "needs": FIRST_VERSIONS[identity.level]}, version)
 
 
 def decode_identity(path: Path, data: bytes | None) -> Identity:
@@ -86,7 +90,7 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             f"{path.parent} is not a fencepost data directory: it has no file named {path.name}",
             next_step="check the path",
         )
-    body = decode_state(path, IDENTITY, data, IDENTITY_FORMAT)
+    body = decode_state(path, IDENTITY, data, DRILL_FORMAT)
     try:
         level = int(body.get("level", 1))
         check_supported(level, body.get("needs", ""), str(path.parent))

@@ -90,7 +90,7 @@ def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
     assert {each.method.name for each in requests() if each.method.writes and each.method.while_halted} == {
         *("cluster.accept", "command.cancel", "resource.pause", "resource.resume", "token.revoke", "cert.revoke"),
         *("member.add", "member.promote", "member.remove", "node.reload"),
-        *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade"),
+        *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow"),
     }
     for node in world.up():
         node.service.halt = lambda: Cause("this log is an older copy", "")

@@ -32,6 +32,7 @@ from ..runtime.config_helpers import GOOD, LEDGER
 from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
+from .drills import drill_cluster
 from .main_helpers import examples_of
 from .nodes import CLUSTER, THREE, Cluster, unused_address
 from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, start
@@ -66,7 +67,7 @@ SPECIFIED = {
     "cluster upgrade", "cluster accept", "cluster losses", "cluster redo", "source init", "dev", "definitions",
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
-    "explain", "completion", "resource release",
+    "explain", "completion", "resource release", "cluster allow",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
 
@@ -150,6 +151,9 @@ def cluster_for(arguments: list[str], shop: Cluster, folder: Path) -> Iterator[C
             yield cluster
     elif verb == "pause":
         with Cluster(folder) as cluster:
+            yield cluster
+    elif verb == "allow":
+        with drill_cluster(folder) as cluster:
             yield cluster
     elif verb == "step-down":
         with Cluster(folder, definitions="", election_timeout="150ms") as cluster:

@@ -73,6 +73,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "ScopeResignation": ("`scope resign`", "scope, holder, token, dry_run"),
     "ClusterAccept": ("`cluster accept`", "accepted, forgotten, unfinished, commands"),
     "ClusterRedo": ("`cluster redo`", "redone, commands, skipped, behind_scheduled"),
+    "ClusterAllow": ("`cluster allow`", "allowed, waiting"),
     "LossList": ("`cluster losses`", "items, next_after"),
     "ClusterUpgrade": ("`cluster upgrade`", "previous_level, feature_level, dry_run"),
     "Token": ("`token create`", "name, roles, token"),
@@ -162,7 +163,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "SnapshotRestore": (
         "`snapshot restore`",
         "`directory`, `cluster_id`, `node`, `incarnation`, `instance_id`, `index`, `term`, `time_ns`, `configuration`, "
-        "`configuration_index`, `size_bytes`, `checksum`, `next`",
+        "`configuration_index`, `size_bytes`, `checksum`, `drill`, `next`",
     ),
     "LogVerify": (
         "`log verify`",

@@ -124,7 +124,7 @@ class PgBouncer(servers.Server):
         super().__init__(folder)
         self._settings = folder / "pgbouncer.ini"
         self._settings.write_text(
-            f"[databases]\npostgres = host=127.0.0.1 port={server.port} user=owner pool_size=1\n"
+            f"[databases]\n* = host=127.0.0.1 port={server.port} user=owner pool_size=1\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\nauth_type = any\n"
             f"pool_mode = transaction\nserver_reset_query = {reset}\nserver_reset_query_always = 1\n"
         )

@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 
 from msgspec import structs
 
+from ...base.drills import is_drill
 from ...base.errors import DirectoryCopied, FencepostError, HandshakeRefused, StorageError, TransportError
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration
@@ -125,6 +126,11 @@ class PeerIdentities:
 
     def _admit(self, peer: Hello | Welcome, *, dialled: bool) -> None:
         self.history.check_origin(peer.node_id, peer.origin)
+        if is_drill(self.history.origin) and not peer.drills:
+            raise HandshakeRefused(
+                f"this is a drill, and the version of node {peer.node_id} would use its resources without permission",
+                next_step=f"upgrade {peer.node_id}",
+            )
         self._check_process(peer.node_id, peer.instance_id, peer.boot, peer.process, dialled=dialled)
         self._check_level(peer)
         self.history.adopt_origin(peer.node_id, peer.origin, dialled=dialled)

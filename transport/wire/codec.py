@@ -116,6 +116,8 @@ class Hello(msgspec.Struct, frozen=True):
     """A client's access token."""
     on_behalf_of: Certificate | None = None
     """The caller whose requests a node forwards. Accepted only with a node's certificate."""
+    drills: bool = False
+    """Whether a peer knows what a drill may not do."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
@@ -148,6 +150,7 @@ class Welcome(msgspec.Struct, frozen=True):
     machine_version: int = 0
     command_kinds: tuple[str, ...] = ()
     reports: bool = False
+    drills: bool = False
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

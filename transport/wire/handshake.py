@@ -115,6 +115,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         state_digests=True,
         clocks=True,
         reports=True,
+        drills=True,
         peer_address=local.peer_address,
         level=level,
         level_needs=FIRST_VERSIONS[level],

@@ -13,7 +13,7 @@ import click
 
 from ....storage.backup.files import BackupFile, BackupLabel, verified_backup
 from ....storage.backup.paths import BackupWriter, is_stream, open_backup, open_stream, sync_if_regular
-from ....storage.backup.restore import restore_directory, restored_configuration
+from ....storage.backup.restore import drill_configuration, restore_directory, restored_configuration
 from ....storage.disk import Disk
 from ....storage.failures import disk_errors
 from ....transport.client.backup import Backup, backup_of, new_label
@@ -206,13 +206,22 @@ def _tally(counts: dict[str, int]) -> str:
     "--nodes", metavar="ID=HOST:PORT,…", help="The voters of the restored cluster. Default: the members of the file."
 )
 @incarnation_option
+@click.option("--drill", is_flag=True, help="Use no resource or source until 'cluster allow' names it.")
 def restore(
-    session: Session, file: str, directory: Path, node: str | None, nodes: str | None, incarnation: int | None
+    session: Session,
+    file: str,
+    directory: Path,
+    node: str | None,
+    nodes: str | None,
+    incarnation: int | None,
+    drill: bool,
 ) -> None:
     session.log_to_stderr("warning")
     disk, found = _open(file)
     members = None if nodes is None else parse_nodes(nodes)
-    configuration = restored_configuration(found.label.snapshot.configuration, members)
+    configuration = (drill_configuration if drill else restored_configuration)(
+        found.label.snapshot.configuration, members
+    )
     if node is None:
         node, *rest = configuration.members
         if rest:
@@ -229,11 +238,13 @@ def restore(
         node_id=node,
         configuration=configuration,
         incarnation=found.label.incarnation + 1 if incarnation is None else incarnation,
+        drill=drill,
         disk=disk,
         read_state=lambda contents: read_contents(contents, found.label.snapshot.last_index),
     )
     others = [other for other in configuration.members if other != node]
     options = [*(["--nodes", nodes] if nodes else []), *(["--incarnation", str(incarnation)] if incarnation else [])]
+    options += ["--drill"] if drill else []
     source = f"./{file}" if file.startswith("-") and file != "-" else file
     commands = [
         shlex.join(["fencepost", "snapshot", "restore", source, f"DIR-of-{other}", "--node", other, *options])
@@ -245,6 +256,7 @@ def restore(
         "cluster_id": made.identity.cluster_id,
         "node": node,
         "incarnation": made.identity.incarnation,
+        "drill": drill,
         "instance_id": made.identity.instance_id,
         **label_json(made.snapshot),
         "uncertain": inherited.uncertain,
@@ -256,4 +268,6 @@ def restore(
     if others:
         footer = ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
         footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
+    if drill:
+        footer.append("The drill uses no resource or source until you name it:  fencepost cluster allow NAME...")
     session.render.show("SnapshotRestore", body, columns, footer=footer)

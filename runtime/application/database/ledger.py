@@ -14,6 +14,7 @@ from ....base.mailbox import Mailbox
 from ....base.token import FencingToken
 from ....outbox.capabilities import Occupied, Success
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Found, StoredFence
+from ....outbox.sighting import Sighting
 from ....resources.common.errors import OtherServer, as_outage, misconfigured, other_server, unavailable
 from ....resources.common.handlers import CLAIM_TIMEOUT_S
 from ....resources.common.ledger.records import log_refusal
@@ -30,6 +31,7 @@ from .durability import NEVER_SYNCED, never_syncs
 from .lender import Lender
 from .schema import GRANTS
 from .scripts import is_conflict, sqlstate
+from .sighting import sight
 from .slots import Slot
 from .steps import ENDED, UNFINISHED, LedgerSteps
 from .transaction import Transaction, transaction
@@ -132,6 +134,9 @@ class DatabaseLedger:
                 if isinstance(error, Occupied | OtherServer) or isinstance(error.__cause__, Interrupted):
                     raise
             return await self._call(read)  # A pool discards a dead connection only after that connection has failed.
+
+    async def sight(self, *, watch: bool) -> Sighting:
+        return await self._read("", lambda opened, _: sight(self._name, opened, watch=watch))
 
     async def call(
         self, steps: Callable[..., Steps[T]], *arguments: Any, server: str = "", slot: Slot | None = None

@@ -9,6 +9,7 @@ from typing import Any
 from ....base.token import FencingToken
 from ....outbox.capabilities import Success
 from ....outbox.resource import Attempt, AttemptOutcome, Fence, Found, Guarantee, StoredFence
+from ....outbox.sighting import Sighting
 from ....resources.common.adapter import LocalFenceAdapter, fence_of
 from ....resources.common.errors import misconfigured
 from ....resources.common.outcomes import waits
@@ -43,6 +44,9 @@ class DatabaseResource(PythonResource):
         self._runner.start()
         await self._runner.ledger.fence()
         self.concurrency = self._runner.concurrency
+
+    async def _sight(self, *, watch: bool) -> Sighting:
+        return await self._runner.ledger.sight(watch=watch)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         before = await self._runner.ledger.claim(Leader(self._cluster_id, token, holder))

@@ -134,6 +134,8 @@ class CallHandler:
             return Reply(outcome=outcome, error=f"the service has no resource {call.resource!r}")
         leader = Leader(call.cluster_id, call.token.parsed(), call.holder)
         if isinstance(runner, DatabaseRunner):
+            if call.sight:  # The caller is a drill, and must not change what this worker knows of the servers.
+                return Reply(outcome="done", sighting=await runner.ledger.sight(watch=call.sight == "users"))
             runner.ledger.note_left(call.left)
         if call.action == "claim":
             if not runner.has_claim_hook:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import structs
 from structlog.testing import capture_logs
 
+from fencepost.base.drills import DRILL_ORIGIN
 from fencepost.base.errors import (
     ClusterMismatch,
     DirectoryCopied,
@@ -127,3 +129,11 @@ def test_restarted_peer_is_admitted_only_once_its_earlier_process_is_gone(still_
         with pytest.raises(DirectoryCopied) as caught:
             meet(known, refused, dialled=dialled)
         assert caught.value.code == ("ALREADY_RUNNING" if still_running else "DIRECTORY_COPIED")
+
+
+def test_drill_refuses_a_peer_whose_version_knows_no_drills() -> None:
+    known, hello = identities(), hello_to_peer(n2(1, "aaaa"), "n1")
+    known.history.origin = f"{DRILL_ORIGIN}backup at index 1"
+    with pytest.raises(HandshakeRefused, match="this is a drill"):
+        known.check_hello(structs.replace(hello, drills=False))
+    known.check_hello(hello)

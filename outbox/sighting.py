@@ -1,0 +1,18 @@
+"""What a drill can see of a resource or a source without writing to it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Sighting(NamedTuple):
+    database: str = ""
+    """A name of the database that no copy of it shares; empty if the target has none."""
+    address: str = ""
+    """Where a target without such a name is, as far as its settings say."""
+    user: str = ""
+    """A connection or process of a cluster that is no drill, in words."""
+    progress: str = ""
+    """Changes when a cluster reads a source in the database, or executes commands there."""
+    shows_users: bool = False
+    """Whether even an idle cluster that uses the target in this way would show in ``user`` or ``progress``."""

@@ -1,0 +1,27 @@
+"""A drill of one node in the test's process."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from .nodes import Cluster
+from .running import run
+
+
+def restored(folder: Path, cluster: Cluster, *options: str) -> Cluster:
+    """Save a running cluster, and return one in ``folder`` that is restored from it and not started yet."""
+    new, backup = Cluster(folder), str(folder / "backup")
+    assert run("snapshot", "save", backup, "--endpoints", cluster.endpoints).exit_code == 0
+    data_dir = folder / cluster.nodes["n1"].directory.path.name
+    assert run("snapshot", "restore", backup, str(data_dir), *options).exit_code == 0
+    return new
+
+
+def drill_cluster(folder: Path) -> Cluster:
+    """Its resource ``ledger`` is a copy of that of a cluster which has stopped."""
+    folder.mkdir(exist_ok=True)
+    with Cluster(folder / "real") as real:
+        drill = restored(folder / "drill", real, "--drill")
+    shutil.copy(folder / "real" / "ledger.db", folder / "drill")
+    return drill
