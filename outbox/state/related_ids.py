@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-from uuid import UUID
 
 from .codec import OPERATION_ID_BYTES_MAX
 
@@ -15,8 +14,8 @@ _TAG = "-8fe7-a90"
 
 
 def derived_id(*parts: str) -> str:
-    digits = str(UUID(bytes=hashlib.blake2b("\n".join(parts).encode(errors="replace"), digest_size=16).digest()))
-    return digits[:13] + _TAG + digits[22:]
+    digits = hashlib.blake2b("\n".join(parts).encode(errors="replace"), digest_size=16).hexdigest()
+    return f"{digits[:8]}-{digits[8:12]}{_TAG}{digits[12]}-{digits[13:25]}"
 
 
 def is_derived(operation_id: str) -> bool:

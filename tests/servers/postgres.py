@@ -68,6 +68,10 @@ class PostgresServer(servers.PostgresServer):
         return rows
 
 
+class SecondServer(PostgresServer):
+    """A class of its own, so that ``shared`` starts another server."""
+
+
 async def _query(url: str, sql: str, parameters: tuple[Any, ...]) -> list[Any]:
     connection = await asyncpg.connect(url, timeout=10)
     try:

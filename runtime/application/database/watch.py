@@ -24,6 +24,9 @@ NEXT_GREETING_S = 0.5
 """The same, if the call has already met a dead connection. Its pool probably has more of them."""
 WARY_S = 60.0
 """For how long a failure has that consequence. A pooler can delay a first statement, so there is no limit otherwise."""
+PATIENCE_GROWTH = 1.1
+"""Each connection that is given up lengthens both limits by this factor, because it may only have been in a queue."""
+PATIENCE_MAX = 20.0
 
 
 class Watches:
@@ -32,6 +35,8 @@ class Watches:
     def __init__(self) -> None:
         self.left = ""
         """A server that has lost the database's address."""
+        self.patience = 1.0
+        """A factor for the limits of a first statement. Without it, a busy pooler would never get to answer one."""
         self._wary_until = 0.0
         self._open: set[Watch] = set()
 
@@ -64,14 +69,15 @@ class Watch:
         self._server: str | None = None
         """None until the server has answered. It is empty if the transaction has not asked for the name."""
         self._timer: threading.Timer | None = None
+        self._began = 0.0
 
     def hold(self, driver: Callable[[], Any]) -> None:
         """A transaction begins. On any thread, ``driver()`` returns its connection, unless that was given back."""
         with self._lock:
-            self._driver, self._server = driver, None
+            self._driver, self._server, self._began = driver, None, time.monotonic()
             self.watches._open.add(self)
             if self.is_given_up or self.watches.is_wary:
-                self._cut_after(NEXT_GREETING_S if self.discards else GREETING_S)
+                self._cut_after((NEXT_GREETING_S if self.discards else GREETING_S) * self.watches.patience)
 
     @property
     def expects_greeting(self) -> bool:
@@ -80,6 +86,9 @@ class Watch:
 
     def answered(self, server: str) -> None:
         with self._lock:
+            if self._server is None:
+                took_s = time.monotonic() - self._began
+                self.watches.patience = min(max(2 * took_s / NEXT_GREETING_S, 1), PATIENCE_MAX)
             self._server = server
             if not self.is_given_up:
                 self._stop_timer()
@@ -118,6 +127,8 @@ class Watch:
                     if not self._cut():  # A framework is still connecting.
                         self.discards -= unused
                         self._cut_after(seconds)
+                    elif unused:
+                        self.watches.patience = min(self.watches.patience * PATIENCE_GROWTH, PATIENCE_MAX)
 
         if self._driver is not None and self._timer is None:
             timer = threading.Timer(seconds, expired)

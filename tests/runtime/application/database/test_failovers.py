@@ -15,11 +15,10 @@ from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.runtime.sources import postgres, sqlite
 
 from ....servers.address import address_of
-from ....servers.postgres import pgbouncer
+from ....servers.postgres import SecondServer, pgbouncer
 from ....servers.program import shared
 from ....waiting import eventually_async
 from .support import DRIVERS, attempt, execute, outcome_of, using
-from .test_servers import SecondServer
 
 
 @using(*DRIVERS)

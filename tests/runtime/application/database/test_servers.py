@@ -16,7 +16,7 @@ from fencepost.runtime.application.worker.calls import CallHandler
 from fencepost.runtime.sources.handler_rows import rows_on
 
 from ....servers.address import address_of
-from ....servers.postgres import PostgresServer, pgbouncer
+from ....servers.postgres import SecondServer, pgbouncer
 from ....servers.program import shared
 from ....waiting import eventually_async
 from .support import (
@@ -39,10 +39,6 @@ POOLS = ["django", "session", "session+asyncpg", "asyncpg-pool", "psycopg", "psy
 every_driver = using(*(each for each in DRIVERS if each.startswith("postgres")))
 every_pool = using(*(f"postgres:{each}" for each in POOLS))
 everywhere = pytest.mark.parametrize("place", [in_node, through_worker, as_kind])
-
-
-class SecondServer(PostgresServer):
-    pass
 
 
 def name_of(bank):
@@ -308,3 +304,14 @@ async def test_a_workers_transaction_learns_what_it_redoes_and_its_handler_does_
     leader = await apply(await through_worker(bank, script), "")
     redone = AttemptWithMetadata.of(attempt("a"), {"tenant": "t"}, redoes="7:a")
     assert (await outcome_of(leader, redone)).result == b'[{"tenant":"t"},"7:a"]'
+
+
+@using("postgres:psycopg")
+async def test_pooler_whose_queue_is_longer_than_the_first_limit_is_waited_for_after_a_failure(bank, monkeypatch):
+    monkeypatch.setattr(watch, "GREETING_S", 0.1)
+    monkeypatch.setattr(watch, "NEXT_GREETING_S", 0.1)
+    bank.url = bank.stack.enter_context(pgbouncer(bank.server, "SELECT pg_sleep(0.15)"))
+    await bank.connected("psycopg", prepare_threshold=None)
+    resource = await bank.resource()
+    resource._runner._lender.watches.failed()
+    assert [(await outcome_of(resource, attempt(name))).status for name in "ab"] == [SUCCEEDED] * 2
