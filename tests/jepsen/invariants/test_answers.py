@@ -2,25 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from fencepost.jepsen.invariants.outbox.answers import TrueAnswers
 from fencepost.jepsen.invariants.outbox.effects import EffectOnce
 from fencepost.jepsen.sim.resource import ResourceCall
-from fencepost.jepsen.sim.users.jobs import Invocation, Job, Kind, Reply
 
+from .answering import APPLIED, say
 from .scene import Scene, scene
-
-APPLIED = "first at ledger"
-
-
-def say(it: Scene, operation_id: str, state: str, **fields: Any) -> None:
-    """Simulate a node's answer to ``command.get``."""
-    invocation = Invocation(Job("client", Kind.CALL, "get", method="command.get"), 1, "n1", 1, it.world.now_ns)
-    it.of(TrueAnswers).invoked(invocation)
-    it.of(TrueAnswers).answered(invocation, Reply(1, {"id": operation_id, "state": state, **fields}, None))
 
 
 def effect(it: Scene, operation_id: str, place: int = 1) -> ResourceCall:

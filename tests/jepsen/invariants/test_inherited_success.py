@@ -10,8 +10,8 @@ from fencepost.jepsen.invariants.outbox.effects import OutcomeRecorded
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.state import FollowUp
 
+from .answering import APPLIED, say
 from .scene import scene
-from .test_answers import APPLIED, say
 
 
 def report(name, command_id="order", state=CommandState.SUCCEEDED, result=b"1") -> FollowUp:
