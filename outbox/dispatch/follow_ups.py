@@ -13,7 +13,7 @@ from ...base.levels import ENQUEUED_LEVEL, FOLLOW_UPS_LEVEL, IN_LANE_LEVEL, LINK
 from ...base.token import FencingToken
 from ..state.codec import Cancel, Definitions, Enqueue, Enqueued, OutboxEntry, Place
 from ..state.follow_ups import enqueue_entry
-from ..state.on_end import OnEnd, OnEndByEffect, OnEndInLane, rows_of
+from ..state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane, rows_of
 from ..state.record import CommandRecord
 from ..state.state import FollowUp
 from .context import EffectsContext
@@ -104,9 +104,11 @@ class FollowUps:
         if self._enqueuing or not machine.follow_ups:
             return
         entries: list[OutboxEntry] = []
-        size, previous = 0, machine.placed
+        size, previous, unkept_ns = 0, machine.placed, self._context.gate.unkept_from_ns()
         for each in machine.follow_ups.values():
             if isinstance(each, FollowUp):
+                if each.time_ns >= unkept_ns and each.resource != MACHINE:
+                    break
                 entries.append(enqueue_entry(each) if machine.level >= LINKED_FOLLOW_UPS_LEVEL else Enqueue())
                 size += len(each.request) + len(each.result)
             elif machine.level < ENQUEUED_LEVEL:

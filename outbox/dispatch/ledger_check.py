@@ -253,7 +253,7 @@ class LedgerCheck:
         since = machine.last_applied if ledger_from is None else max(ledger_from, machine.strengthened.get(name, 0))
         for commands in latest_finished(machine, CommandState.SUCCEEDED, resource=name):
             fenced = [each for each in commands if each.rows[-1].index > since]
-            yield [each for each in fenced if each.operation_id not in known and not is_resolved_by_operator(each)]
+            yield [each for each in fenced if each.operation_id not in known and _was_executed(each)]
             if len(fenced) < len(commands):
                 return
 
@@ -298,6 +298,12 @@ class LedgerCheck:
 
     def _next_turn(self, then: Callable[[], None]) -> None:
         self._context.loop.call_soon(self._context.node_loop.guarded(then))
+
+
+def _was_executed(command: CommandRecord) -> bool:
+    """False if the success is an operator's word, or was restored from a source. No leader has the term 0."""
+    token = command.rows[-1].token
+    return not is_resolved_by_operator(command) and (token is None or token.term > 0)
 
 
 def _incarnation(command: CommandRecord) -> int:

@@ -32,6 +32,7 @@ from .in_doubt import InDoubtResolver
 from .ledger_check import LedgerCheck
 from .limits import BacklogWatch
 from .policy import STEP_DOWNS_MAX, OnDead
+from .predecessors import Predecessors
 from .proposing import propose
 from .pruning import Pruner
 from .restored_lanes import RestoredLanes
@@ -320,6 +321,7 @@ class ResourceSession:
             self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)
         token, holder, resource = self._authority.token, self._authority.holder, self.resource
         variables = self._variables() if self._before else {}
+        predecessors = None if self.filled or self.filling else Predecessors(self._context.machine, resource, token)
 
         async def claim() -> Fence | None:
             await self._context.permits.admit(self.name, resource)
@@ -334,9 +336,12 @@ class ResourceSession:
                 fence = checked_fence(self.name, await resource.fence()) if self._overtaken else None
                 if self._overtaken and fence and fence.token.incarnation > token.incarnation:
                     raise FenceError(self._overtaken.message, next_step=self._overtaken.remedy)
-                return checked_fence(self.name, await resource.claim(token, holder))
+                previous = checked_fence(self.name, await resource.claim(token, holder))
+            if predecessors:
+                await predecessors.look_up()
+            return previous
 
-        self._context.runtime.run(claim, self._claimed)
+        self._context.runtime.run(claim, partial(self._claimed, predecessors))
 
     def _variables(self) -> dict[str, str]:
         """The environment variables for the ``before_activation`` hook.
@@ -351,7 +356,7 @@ class ResourceSession:
             "FENCEPOST_PREVIOUS_LEADER": "" if previous == node else previous,
         }
 
-    def _claimed(self, previous: Fence | None, error: BaseException | None) -> None:
+    def _claimed(self, predecessors: Predecessors | None, previous: Fence | None, error: BaseException | None) -> None:
         self.claiming, self.claim_refused = False, isinstance(error, FenceError)
         if self._authority.revoked or self.blocked:
             return
@@ -373,7 +378,8 @@ class ResourceSession:
         _LOG.info("fence_claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
         self._on_claimed()
         entry = Activation(self.name, self._authority.token, self._authority.holder, self.resource.guarantee.value)
-        propose(self._context.node_loop, entry, applied=partial(self._on_activation_applied, self))
+        outcomes = predecessors.outcomes() if predecessors else ()
+        propose(self._context.node_loop, *outcomes, entry, applied=partial(self._on_activation_applied, self))
 
     async def _read_fence(self) -> Fence | None:
         async with bounded(ASK_TIMEOUT_S, f"resource {self.name!r} when asked for its fence"):

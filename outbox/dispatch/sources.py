@@ -14,6 +14,8 @@ from .authority import Authority
 
 MOMENTARY = Cause("", "")
 """Closes the gate only until a comparison has ended, and is not reported."""
+REPLACES = "not executed yet: before the restore it was "
+"""Starts the error of a restored follow-up, and is followed by its earlier ids. ``predecessors`` looks them up."""
 
 
 class SourceGate:
@@ -47,6 +49,10 @@ class SourceGate:
     def has_lost_address(self, name: str, server: str, since_ns: int) -> bool:
         """Whether the address of the resource's database has led to another server than this one since this time."""
         return False
+
+    def unkept_from_ns(self) -> int:
+        """Follow-ups from this time on wait, because a source is about to store the endings that name their ids."""
+        return TIME_NS_MAX
 
     def prunable(self, below: int) -> int:
         """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""

@@ -167,6 +167,11 @@ class SourceCoordinator(LoopObserver):
             self.runtime.run(relay.refresh, _ended)
         return cleared_ns
 
+    def unkept_from_ns(self) -> int:
+        relays = (relay for name, (relay, _) in self._running.items() if self.sources[name].keep_ns)
+        keepers = (each.exchange.endings for each in relays if each.progress.state != "unavailable")
+        return min((each.unkept_from_ns(self._loop.wake) for each in keepers), default=TIME_NS_MAX)
+
     def were_read_since(self, time_ns: int) -> bool:
         waiting = [
             relay

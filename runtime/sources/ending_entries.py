@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...base.token import FencingToken
+from ...outbox.dispatch.sources import REPLACES
 from ...outbox.state.codec import (
     Abandon,
     Cancel,
@@ -25,7 +26,7 @@ from ...outbox.state.codec import (
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.on_end import is_follow_up_id
-from ...outbox.state.record import FINAL, CommandRecord
+from ...outbox.state.record import AT_REST, FINAL, CommandRecord
 from ...outbox.state.revival import DISMISSED, may_be_revived
 from ...outbox.state.transitions import AttemptVerdict, Ruling
 from .ending_rows import Ending
@@ -86,6 +87,11 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
         return [success(ending, command)]
     if state is CommandState.IN_DOUBT and ending.id != name:
         return [Uncertain(resource, token, [command.index], True)]
+    if state not in AT_REST and ending.id != name and not command.error.startswith(REPLACES):
+        # The old follow-up may have succeeded in the last moment. See ``outbox/dispatch/predecessors.py``.
+        attempt = DispatchRow(command.index, command.attempt + 1)
+        row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + ending.id, 0)
+        return [Dispatch(resource, token, [attempt]), Outcome(resource, token, [row])]
     if state is CommandState.CANCELLED:
         return cancel_unapplied(command, token, ending.error, f"it was cancelled {_BEFORE}")
     if state not in (CommandState.FAILED, CommandState.DEAD):

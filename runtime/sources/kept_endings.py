@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 import msgspec
+from msgspec.structs import replace
 
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
@@ -110,6 +111,8 @@ class KeptEndings:
     def of_predecessor(self, command: CommandRecord) -> Ending | None:
         """For a follow-up that a restore has created, the latest state of the one that it replaces.
 
+        Its ``id`` lists the ids that the follow-up has had.
+
         A restore also leads commands through states that they never had, such as in doubt on the way to a success. The
         follow-ups of those states get a cancellation.
         """
@@ -121,9 +124,11 @@ class KeptEndings:
             return None
         name, facts = ending.follow_up, (b"", ending.incarnation, ending.time_ns, 1)
         if name and report.state is ending.reported and name not in self._machine.commands:
-            while name not in self._latest and name in self._renamed:
-                name = self._renamed[name]
-            return self._latest.get(name) or Ending(ending.follow_up, *facts, CommandState.COMMITTED)
+            names = [name]
+            while names[-1] not in self._latest and names[-1] in self._renamed:
+                names.append(self._renamed[names[-1]])
+            latest = self._latest.get(names[-1]) or Ending("", *facts, CommandState.COMMITTED)
+            return replace(latest, id=" ".join(names))
         if ending.state in TERMINAL and (origin is None or origin.state is ending.state):
             return Ending("", *facts, CommandState.CANCELLED, SUPERSEDED, follow_up="")
         return None

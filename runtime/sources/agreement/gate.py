@@ -10,6 +10,7 @@ from ....base.token import FencingToken
 from ....base.units import SECOND
 from ....outbox.dispatch.sources import SourceGate
 from ....outbox.resource import Fence
+from ....outbox.state.codec import TIME_NS_MAX
 from ....outbox.state.follow_ups import awaited_ending
 from ....outbox.state.loss_table import EFFECT_LOST
 from ....outbox.state.record import CommandRecord
@@ -167,6 +168,10 @@ class AgreementGate(SourceGate):
         sources = self._relays.servers()
         confirmed = [each for each in sources if self._relays.is_current(each, since_ns)]
         return step(self._records.state(), LedgerAnswered(name, server, sources, confirmed))
+
+    def unkept_from_ns(self) -> int:
+        """After a restore, the endings are stored only when their follow-ups have been restored too."""
+        return self._relays.unkept_from_ns() if self._keeping and not self.unread else TIME_NS_MAX
 
     def prunable(self, below: int) -> int:
         for name in self._keeping:

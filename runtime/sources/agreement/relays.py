@@ -17,6 +17,9 @@ class Relays(Protocol):
 
     def is_unavailable(self, name: str) -> bool: ...
 
+    def unkept_from_ns(self) -> int:
+        """The time from which an available source with ``keep_rows`` has yet to store the endings."""
+
     def were_read_since(self, time_ns: int) -> bool:
         """Whether each source has been read, or has failed, since this time. If not, request the reads."""
 
