@@ -70,7 +70,7 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         if command.rows[-2].state == command.state:
             # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.
             continue
-        follow_up_id, lane = _id_of(state, command, command.rows[-1]), _lane_of(command)
+        follow_up_id, lane = follow_up_id_of(state, command, command.rows[-1]), _lane_of(command)
         previous = (
             _link_to_earlier_ending(state, command, follow_up_id)
             if lane and state.level >= LINKED_FOLLOW_UPS_LEVEL
@@ -147,7 +147,7 @@ def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_u
 
 def _previous_follow_up(state: OutboxState, command: CommandRecord) -> str:
     """The id of the command's latest follow-up that may yet be delivered, or else empty. Uses up the noted id."""
-    earlier = [_id_of(state, command, row) for row in reversed(command.rows[:-1]) if row.state in AT_REST]
+    earlier = [follow_up_id_of(state, command, row) for row in reversed(command.rows[:-1]) if row.state in AT_REST]
     if noted := state.newer_endings.pop(_RESUMED + command.operation_id, ""):
         earlier.append(noted)
     return next((each for each in earlier if _may_yet_be_delivered(state, each)), "")
@@ -250,7 +250,7 @@ def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
 def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
     """Yield the command's remembered follow-ups, each preceded by the history row of the state that it reports."""
     for row in command.rows if state.incarnations else ():
-        if row.state in AT_REST and (found := find_command(state, _id_of(state, command, row))):
+        if row.state in AT_REST and (found := find_command(state, follow_up_id_of(state, command, row))):
             yield row, found
 
 
@@ -264,7 +264,7 @@ def origin_of(command: CommandRecord) -> str | None:
         return None  # This is not a follow-up. Earlier versions let clients submit ids of the same form.
 
 
-def _id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
+def follow_up_id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
     """The id of the follow-up that reports the history row ``ending``.
 
     The hash includes the incarnation, because log indexes repeat after a restore. It includes the time, so that the id

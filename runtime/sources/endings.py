@@ -16,7 +16,7 @@ from typing import Any
 
 from ...outbox.state import codec
 from ...outbox.state.command_state import CommandState
-from ...outbox.state.follow_ups import _id_of
+from ...outbox.state.follow_ups import follow_up_id_of
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.on_end import FOLLOW_UP_PREFIX
@@ -198,7 +198,7 @@ class EndingKeeper:
             0,
             _SUCCEEDED,
             result=command.result,
-            follow_up=_id_of(self._machine, command, row) if on_end and _SUCCEEDED in on_end.states else "",
+            follow_up=follow_up_id_of(self._machine, command, row) if on_end and _SUCCEEDED in on_end.states else "",
         )
 
     def _ending(self, command: CommandRecord) -> Ending:
@@ -220,7 +220,7 @@ class EndingKeeper:
             result=command.result,
             abandoned_in=loss.name if loss and loss.status is LossStatus.ABANDONED and command.cancel_ns else "",
             effect_lost=effect is LossStatus.OPEN or bool(effect and command.cancel_ns),
-            follow_up=_id_of(machine, command, reported) if reported else "",
+            follow_up=follow_up_id_of(machine, command, reported) if reported else "",
             reported=CommandState(reported.state) if reported else _SUCCEEDED,
         )
 

@@ -25,7 +25,7 @@ MUTANTS = (
     ),
     _mutant(
         "all endings of a command have one id",
-        follow_ups._id_of,
+        follow_ups.follow_up_id_of,
         "{incarnation}:{ending.index}:{ending.time_ns}:",
         "",
     ),
