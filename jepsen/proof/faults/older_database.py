@@ -156,7 +156,8 @@ class OlderDatabase:
             if (command := machine.commands.get(row := row_of(machine, name))) is None:
                 continue
             if row in database.lost_rows and (command.receipt or self._is_named):
-                lost.add((Lost.ROW, name))
+                if (Lost.ROW, row) not in self._accepted:  # That includes the follow-ups since the acceptance.
+                    lost.add((Lost.ROW, name))
             elif name in database.lost_cancellations and _is_cancelled_by_source(command):
                 lost.add((Lost.CANCELLATION, name))
         return lost - self._accepted
