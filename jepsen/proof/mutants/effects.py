@@ -26,8 +26,8 @@ MUTANTS = (
     _mutant(
         "resources are not claimed",
         ResourceSession.claim,
-        "return checked_fence(self.name, await resource.claim(token, holder))",
-        "return None",
+        "checked_fence(self.name, await resource.claim(token, holder))",
+        "None",
     ),
     _mutant("authority is never revoked", Authority.revoke, "self._revoked = True", "pass"),
     _mutant(
