@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from ....base.errors import ConfigurationError, FenceError, FencepostError, Outcome
+from ....base.errors import ConfigurationError, FenceError, FencepostError, Outcome, ResourceUnavailable
 from ....base.logs import get_logger
 from ....base.mailbox import Mailbox
 from ....base.token import FencingToken
@@ -104,15 +104,13 @@ class DatabaseLedger:
 
     def note_left(self, left: str) -> None:
         """Each call of a worker repeats which server was left, since the leader's question reaches only one worker."""
-        if left != self._watches.left:
-            self._watches.leave(left)
+        self._watches.leave(left)
 
     async def find_server(self, left: str) -> str:
         """See ``Capabilities._find_server``."""
         if self.is_sqlite:
             return ""
-        if left:
-            self._watches.leave(left)
+        self._watches.leave(left or self._watches.left)
         server: str = await self._read("", lambda _, server: resolved(server))
         if not left and server == self._watches.left:  # The address has moved back.
             self._watches.leave("")
@@ -131,7 +129,7 @@ class DatabaseLedger:
             try:
                 return await self._call(read)
             except FencepostError as error:
-                if isinstance(error, Occupied | OtherServer) or isinstance(error.__cause__, Interrupted):
+                if isinstance(error.__cause__, Interrupted | None):
                     raise
             return await self._call(read)  # A pool discards a dead connection only after that connection has failed.
 
@@ -148,8 +146,7 @@ class DatabaseLedger:
         """``slot`` is one that the caller has already, and that has no call."""
         if slot is None:
             if (slot := await self._slots.take(SLOT_WAIT_S, first=True)) is None:
-                why = f"resource {self._name!r}: running handlers have all of its {self._slots.limit} slots"
-                raise Occupied(why, next_step="none needed once a handler ends", outcome=Outcome.RETRY)
+                raise self._no_slot()
             try:
                 return await self._call(transact, slot)
             finally:
@@ -187,6 +184,13 @@ class DatabaseLedger:
             raise error
         remedy = _REMEDIES.get(sqlstate(error), _CHECK_DATABASE)
         raise unavailable(self._name, described(error).partition("\n")[0], remedy) from error
+
+    def _no_slot(self) -> ResourceUnavailable:
+        why = f"all {self._slots.limit} of its slots are taken"
+        if self._slots.are_hung:
+            step = "give the handlers' own requests a timeout; restart the process if they never return"
+            return unavailable(self._name, f"{why} by calls that have timed out", step)
+        return Occupied(f"resource {self._name!r}: {why}", next_step="wait for a handler to end", outcome=Outcome.RETRY)
 
     async def settle(
         self,

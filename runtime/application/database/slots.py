@@ -54,6 +54,11 @@ class Slots:
         self._threads: ThreadPoolExecutor | None = None
         self._users: WeakSet[object] = WeakSet()
 
+    @property
+    def are_hung(self) -> bool:
+        """Whether every slot is kept by a call that was given up."""
+        return sum(each._is_left for each in self._taken.copy()) >= self.limit
+
     def widen(self) -> None:
         """The database is not SQLite, so it can have more than one transaction that writes."""
         if self.limit < self._concurrency:

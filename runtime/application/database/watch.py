@@ -48,9 +48,9 @@ class Watches:
         self._wary_until = time.monotonic() + WARY_S
 
     def leave(self, server: str) -> None:
-        """Abort the transactions that are on ``server``, or may be."""
-        self.left = server
-        if server:
+        """Abort the transactions that are on ``server``, or may be. Later ones give up their connection themselves."""
+        known, self.left = self.left, server
+        if server and server != known:
             self.failed()
             for each in self._open.copy():
                 each._leave(server)

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from fencepost import Permanent
+from fencepost import Permanent, ResourceUnavailable
 from fencepost.outbox.capabilities import Occupied, Success
 from fencepost.outbox.resource import AttemptStatus
 from fencepost.runtime.application.database import ledger
@@ -37,11 +37,11 @@ class Gate:
         return tasks
 
 
-async def is_occupied(monkeypatch, work):
+async def refusal_of(monkeypatch, work):
     with monkeypatch.context() as patch:
         patch.setattr(ledger, "SLOT_WAIT_S", 0.01)
         [answer] = await asyncio.gather(work, return_exceptions=True)
-    return isinstance(answer, Occupied)
+    return answer
 
 
 def own_work(resource):
@@ -61,7 +61,7 @@ async def test_the_ledgers_work_waits_for_a_slot_and_that_is_no_outage(bank, mon
     bank.concurrency, bank.connect = 2, bank.limited(size)
     resource = await (through_worker(bank, gate.script) if in_worker else bank.resource(gate.script))
     running = await gate.holding(await apply(resource, ""), "ab"[:size])
-    assert await is_occupied(monkeypatch, resource._look_up_successes(SUCCESS))
+    assert type(await refusal_of(monkeypatch, resource._look_up_successes(SUCCESS))) is Occupied
     waiting = asyncio.gather(*own_work(resource), resource._find_server())
     gate.open()
     await waiting
@@ -79,7 +79,8 @@ async def test_a_call_that_has_timed_out_keeps_its_slot_even_across_a_reload(ban
         await outcome_of(old, attempt("a"))
     assert (await outcome_of(old, attempt("b"))).status is AttemptStatus.NOT_ATTEMPTED
     await old.close()
-    assert await is_occupied(monkeypatch, new.open())
+    refusal = await refusal_of(monkeypatch, new.open())
+    assert (type(refusal), "by calls that have timed out" in refusal.message) == (ResourceUnavailable, True)
     gate.open()
     await new.open()
     assert (bank.refusals, bank.payments()) == (0, [])
