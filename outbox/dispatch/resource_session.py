@@ -12,7 +12,7 @@ from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FenceError, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
 from ...base.token import FIRST_INCARNATION
-from ..capabilities import Capabilities, capabilities
+from ..capabilities import Capabilities, Occupied, capabilities
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
 from ..state.codec import Activation
@@ -359,6 +359,9 @@ class ResourceSession:
     def _claimed(self, predecessors: Predecessors | None, previous: Fence | None, error: BaseException | None) -> None:
         self.claiming, self.claim_refused = False, isinstance(error, FenceError)
         if self._authority.revoked or self.blocked:
+            return
+        if isinstance(error, Occupied):  # It has waited for some seconds, so no backoff is needed.
+            self.claim()
             return
         if error is not None:
             if isinstance(error, StaleLeader):

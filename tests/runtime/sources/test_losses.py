@@ -10,6 +10,7 @@ from fencepost.base.errors import ResourceUnavailable
 from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.effects import ResourceClient
+from fencepost.outbox.capabilities import Occupied
 from fencepost.outbox.dispatch.ledger_check import LedgerCheck
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state import retention
@@ -415,6 +416,21 @@ def test_check_that_times_out_is_reported_while_it_holds_up_a_command(shop, monk
     monkeypatch.setattr(ResourceClient, "_look_up_successes", time_out)
     shop.call("resource.claim", name="db")  # This check holds up no command, and the earlier failure is over.
     assert shop.node("n1").health.findings() == []
+
+
+def test_claim_that_waits_for_a_slot_is_no_outage(shop, monkeypatch):
+    async def occupied(client, *_):
+        await client.fence()
+        raise Occupied("all of its slots are taken")
+
+    monkeypatch.setattr(ResourceClient, "claim", occupied)
+    shop.call("resource.claim", name="db")
+    shop.order("held")
+    shop.work(3)
+    assert (shop.executions()["held"], shop.node("n1").health.findings()) == (0, [])
+    monkeypatch.undo()
+    shop.work(3)
+    assert shop.executions()["held"] == 1
 
 
 def test_many_successes_between_prompt_samples_cause_no_check(shop, monkeypatch):
