@@ -152,6 +152,9 @@ class OlderDatabase:
         """What the database and the resources lack of the commands that the committed log remembers."""
         machine, database = self._ledger.reference.at_end().machine, self._database
         lost: set[Loss] = {(Lost.EFFECT, name) for name in missing_effects(self._world, machine)}
+        for redone in filter(None, map(machine.commands.get, self._ledger.redone)):
+            if redone.state is CommandState.FAILED:  # The redo after an earlier restore has not brought it back.
+                lost.add((Lost.EFFECT, redone.operation_id))
         for name in (*machine.commands, *machine.follow_ups) if machine.level >= RECEIPTS_LEVEL else ():
             if (command := machine.commands.get(row := row_of(machine, name))) is None:
                 continue
