@@ -22,6 +22,7 @@ from ...invariants.ledger import Ledger
 from ...invariants.observed import Leadership
 from ...sim.memory_resource import MemoryStore
 from ...sim.registers import Registers
+from ...sim.reports import Reports
 from ...sim.resource import AttemptRecord, ResourceCall, ResourceSpec, payload_digest
 from .evidence import EffectRow, Evidence, KeyedCall, ResourceRecord
 from .nemesis import CLOCK_JUMP_NS
@@ -61,6 +62,7 @@ class Recorded:
         self.evidence = evidence
         self.resources = {name: RecordedResource(record) for name, record in evidence.resources.items()}
         world = SimpleNamespace(resources=self.resources, agenda=SimpleNamespace(now_ns=0), application=Registers)
+        world.reports = Reports()
         self.ledger = Ledger(cast("World", world))
         for entry in evidence.entries:
             self.ledger.extend([entry], entry.term)
