@@ -2,52 +2,17 @@
 
 import asyncio
 import itertools
-import json
 
 import pytest
 
 from fencepost.base.units import SECOND
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
-from fencepost.outbox.state.on_end import OnEnd
-from fencepost.resources.common.outcomes import failed
 from fencepost.runtime.sources import ending_rows
 from fencepost.runtime.sources.ending_rows import Ending, decode, encode
 from fencepost.runtime.sources.restoration import Restoration
 
-from .recovering import SimShop
-
-CHAIN = {(name, "credit"): OnEnd("db", "relay") for name in ("cards", "mail")} | {
-    ("db", "relay"): OnEnd("db", "report")
-}
-
-
-class Shop(SimShop):
-    """Each ending at ``cards`` and ``mail`` is relayed, and each ending of that follow-up is reported."""
-
-    def __init__(self, **options):
-        super().__init__(keep_rows=True, **options)
-        self.on_end, self.calls, self.refusing, numbers = dict(CHAIN), [], set(), itertools.count(1)
-        for resource in self.resources.values():
-            apply = resource.inner._apply
-            resource.inner._apply = lambda *arguments, apply=apply: self._apply(apply, *arguments)
-            for effect in resource.inner._effects:
-                resource.inner._effects[effect] = lambda _: b"%d" % next(numbers)
-
-    def _apply(self, apply, *arguments):
-        attempt = next(each for each in arguments if hasattr(each, "payload"))
-        told = json.loads(attempt.payload)
-        self.calls.append((attempt.effect, told["state"], told["result"]) if told else attempt.operation_id)
-        return failed("refused") if attempt.effect in self.refusing else apply(*arguments)
-
-    def restore(self, saved):
-        incarnation = self.incarnation + 1
-        self.put_log(saved)
-        self.recover(incarnation)
-        self.calls.clear()
-
-    def states(self, effect):
-        return [each.state for each in self.node("n1").machine.commands.values() if each.effect == effect]
+from .reporting import Shop
 
 
 @pytest.fixture

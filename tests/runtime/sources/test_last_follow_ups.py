@@ -5,13 +5,23 @@ import asyncio
 import pytest
 
 from fencepost.jepsen.sim.table import SimTable
+from fencepost.outbox.state.invariants import check
 from fencepost.runtime.sources.endings import HOLD_S
 
-from .test_kept_successes import shop  # noqa: F401 - a fixture
+from .reporting import Shop
+
+
+@pytest.fixture
+def shop(request):
+    with Shop(**getattr(request, "param", {})) as shop:
+        shop.order("first")
+        shop.work()
+        yield shop
+        check(shop.node("n1").machine)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_ledger_is_asked_about_a_follow_up_whose_success_was_not_kept(shop, restarts):  # noqa: F811
+def test_ledger_is_asked_about_a_follow_up_whose_success_was_not_kept(shop, restarts):
     saved, ledger = shop.save_log(), shop.resources["db"]
     ledger.hang()
     shop.order("paid", "cards")
@@ -31,7 +41,7 @@ def test_ledger_is_asked_about_a_follow_up_whose_success_was_not_kept(shop, rest
     assert (shop.calls, shop.findings()) == ([("report", "succeeded", 3)], [])
 
 
-def test_follow_up_waits_until_its_id_is_kept_but_not_for_long(shop, monkeypatch):  # noqa: F811
+def test_follow_up_waits_until_its_id_is_kept_but_not_for_long(shop, monkeypatch):
     monkeypatch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
     shop.order("paid", "cards")
     shop.work(HOLD_S * 0.75)

@@ -1,0 +1,41 @@
+"""A simulated shop with keep_rows, in which every ending has a chain of follow-ups."""
+
+import itertools
+import json
+
+from fencepost.outbox.state.on_end import OnEnd
+from fencepost.resources.common.outcomes import failed
+
+from .recovering import SimShop
+
+CHAIN = {(name, "credit"): OnEnd("db", "relay") for name in ("cards", "mail")} | {
+    ("db", "relay"): OnEnd("db", "report")
+}
+
+
+class Shop(SimShop):
+    """Each ending at ``cards`` and ``mail`` is relayed, and each ending of that follow-up is reported."""
+
+    def __init__(self, **options):
+        super().__init__(keep_rows=True, **options)
+        self.on_end, self.calls, self.refusing, numbers = dict(CHAIN), [], set(), itertools.count(1)
+        for resource in self.resources.values():
+            apply = resource.inner._apply
+            resource.inner._apply = lambda *arguments, apply=apply: self._apply(apply, *arguments)
+            for effect in resource.inner._effects:
+                resource.inner._effects[effect] = lambda _: b"%d" % next(numbers)
+
+    def _apply(self, apply, *arguments):
+        attempt = next(each for each in arguments if hasattr(each, "payload"))
+        told = json.loads(attempt.payload)
+        self.calls.append((attempt.effect, told["state"], told["result"]) if told else attempt.operation_id)
+        return failed("refused") if attempt.effect in self.refusing else apply(*arguments)
+
+    def restore(self, saved):
+        incarnation = self.incarnation + 1
+        self.put_log(saved)
+        self.recover(incarnation)
+        self.calls.clear()
+
+    def states(self, effect):
+        return [each.state for each in self.node("n1").machine.commands.values() if each.effect == effect]
