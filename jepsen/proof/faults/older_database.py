@@ -242,7 +242,14 @@ class OlderDatabase:
         self._world.elect()
         require(not reports_disagreement(self._world), "health still reports a loss that was accepted")
         left = [each for each in self._listed() if each["row_lost"] or not (each["follows"] or each["cancel_asked"])]
-        require(not left, f"these losses are left after the remedy: {left}")
+        # If a row was accepted after an earlier restore, only the remedy's last step gives up its command's effect.
+        older = [each for each in left if (Lost.ROW, each["follows"] or each["id"]) in self._accepted]
+        require(left == older, f"these losses are left after the remedy: {left}")
+        for name in sorted({each["resource"] for each in older}):
+            require((job := ask(stage, "cluster.accept", name=name)).done, f"the remedy is refused: {job}")
+        if older:
+            left = [each for each in self._listed() if each["row_lost"]]
+            require(not left, f"these losses are left after the whole remedy: {left}")
 
     def work_on(self) -> None:
         """The rest of the run requires that this work ends, and that the rows which came back leave the table."""
