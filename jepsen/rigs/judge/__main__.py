@@ -17,10 +17,11 @@ from multiprocessing import get_context
 from pathlib import Path
 
 from ...cluster.local import end_with_parent
+from .databases import PRIMARIES
 from .processes import Product, Stuck
 from .rules import Violation
-from .run import DRAWN_LOADS, EVENTS, draw, failover_series, run, total_loss
-from .site import DATABASES, FORMS, Plan
+from .run import EVENTS, draw, failover_series, restore_series, run, total_loss
+from .site import DATABASES, FORMS, LOADS, Plan
 
 
 def seed_range(text: str) -> range:
@@ -35,32 +36,39 @@ def _parser() -> argparse.ArgumentParser:
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--seeds", nargs="+", type=seed_range, help="such as 7 10..20; by default 1..4")
     which.add_argument("--minutes", type=float, help="start new seeds for this long")
-    parser.add_argument("--workers", type=int, help="the number of seeds that run at once: 4, or 1 with --failovers")
+    parser.add_argument("--workers", type=int, help="the number of seeds that run at once: 4, or 1 in a series")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that has the release to be judged")
     parser.add_argument("--plain", action="store_true", help="rely on check health without --strict")
     parser.add_argument("--out", type=Path, default=Path("build/judge"), help="where the folders of the runs go")
     parser.add_argument("--keep", action="store_true", help="also keep the folders of seeds that pass")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--failovers", type=int, metavar="COUNT", help="promote this many standbys under load")
+    mode.add_argument("--restores", type=int, metavar="COUNT", help="restore the log this many times under load")
     mode.add_argument("--total-loss", type=int, metavar="ORDERS", help="lose all disks during this many orders")
     fixed = parser.add_argument_group("instead of what the seed chooses")
     fixed.add_argument("--form", choices=FORMS)
     fixed.add_argument("--database", choices=DATABASES)
-    fixed.add_argument("--load", choices=DRAWN_LOADS)
+    fixed.add_argument("--load", choices=LOADS)
+    fixed.add_argument("--primary", nargs="+", choices=PRIMARIES, dest="primaries", help="in each failover, in turn")
+    fixed.add_argument("--pooler", action="store_const", const=True, help="reach PostgreSQL through PgBouncer")
     fixed.add_argument("--events", nargs="*", choices=EVENTS, metavar="EVENT")
     return parser
 
 
 def _plans(options: argparse.Namespace) -> Iterator[Plan]:
-    seeds: Iterator[int] = itertools.chain(*options.seeds or [range(1, 2 if options.total_loss else 5)])
+    last = 1 if options.total_loss else 2 if options.restores else 4
+    seeds: Iterator[int] = itertools.chain(*options.seeds or [range(1, last + 1)])
     if options.minutes:
         end = time.monotonic() + 60 * options.minutes
         seeds = itertools.takewhile(lambda _: time.monotonic() < end, itertools.count(random.randrange(10**6, 10**9)))
     given = vars(options)
-    fixed = {name: given[name] for name in ("form", "database", "load", "events") if given[name] is not None}
+    names = "form", "database", "load", "events", "primaries", "pooler"
+    fixed = {name: given[name] for name in names if given[name] is not None}
     for seed in seeds:
         if options.total_loss:
             yield total_loss(seed, options.total_loss, **fixed)
+        elif options.restores:
+            yield restore_series(seed, options.restores, **fixed)
         elif options.failovers:
             yield failover_series(seed, options.failovers, **fixed)
         else:
@@ -87,7 +95,7 @@ def main() -> int:
     if product.lacks:
         print(f"this release lacks {', '.join(product.lacks)}; the shop does without", flush=True)
     options.out.mkdir(parents=True, exist_ok=True)
-    workers = options.workers or (1 if options.failovers else 4)
+    workers = options.workers or (1 if options.failovers or options.restores else 4)
     runs: list[Future[bool]] = []
     with ProcessPoolExecutor(workers, get_context("fork"), end_with_parent, (os.getpid(),)) as pool:
         for plan in _plans(options):

@@ -1,4 +1,4 @@
-"""The load: customers who place and cancel orders through the shop's web servers."""
+"""The load: customers who place orders, cancel them and ask for refunds through the shop's web servers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import math
 import random
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from http.client import HTTPConnection, HTTPException
@@ -17,6 +17,8 @@ from .rules import Order
 
 CATCH_UP_S = 0.5
 """The customers make up for a delay of this length, so that a slow request does not lower their rate."""
+_Later = dict[int, tuple[float, Callable[[Order], None]]]
+"""For a ticket, when its customer comes back, and for what."""
 
 
 class Load(NamedTuple):
@@ -88,6 +90,10 @@ class Customers:
             if self.submit(order, "cancel") and order.confirmed:
                 order.cancelled_at = time.time()
 
+    def refund(self, order: Order) -> None:
+        """The shop refunds an order only if it is paid."""
+        self.submit(order, "refund")
+
     @contextmanager
     def shopping(self) -> Iterator[None]:
         closed, at_once = threading.Event(), self._load.at_once
@@ -102,17 +108,16 @@ class Customers:
 
     def _shop(self, pause_s: float, closed: threading.Event) -> None:
         next_at = time.time()
-        cancel_at: dict[int, float] = {}
+        later: _Later = {}
         while not closed.wait(min(next_at - time.time(), 0.1) if len(self.orders) < self.limit else 0.1):
             now = time.time()
-            for ticket in [ticket for ticket, at in cancel_at.items() if at <= now]:
-                del cancel_at[ticket]
-                self.cancel(self.orders[ticket])
+            for ticket in [ticket for ticket, (at, _) in later.items() if at <= now]:
+                later.pop(ticket)[1](self.orders[ticket])
             if now >= next_at and len(self.orders) < self.limit:
                 next_at = max(next_at, now - CATCH_UP_S) + pause_s
-                self._order_something(cancel_at)
+                self._order_something(later)
 
-    def _order_something(self, cancel_at: dict[int, float]) -> None:
+    def _order_something(self, later: _Later) -> None:
         draw = self._random.random
         in_s = 2 + 4 * draw() if draw() < 0.3 else 0
         order = self.place(
@@ -124,7 +129,9 @@ class Customers:
         )
         if order.confirmed and draw() < (0.6 if in_s else 0.05):
             # The cancellation comes at once, in good time, or in a race with the charge.
-            cancel_at[order.ticket] = order.placed_at + in_s * self._random.choice([0, 0.5, 0.8, 1])
+            later[order.ticket] = order.placed_at + in_s * self._random.choice([0, 0.5, 0.8, 1]), self.cancel
+        elif order.confirmed and draw() < 0.1:
+            later[order.ticket] = order.placed_at + in_s + 1 + 3 * draw(), self.refund
 
 
 def _form(order: Order) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import shutil
 import signal
@@ -17,6 +18,8 @@ from .site import LOOK_EVERY_S, Site
 
 WINDOW = 150
 """How many orders a rush may be ahead of their charges."""
+BACKUP_AGE_S = 15.0
+"""In a series of restores, the customers order for this long after each backup."""
 
 
 def move_on_from(site: Site, copy: Callable[[], None]) -> set[int]:
@@ -31,7 +34,14 @@ def move_on_from(site: Site, copy: Callable[[], None]) -> set[int]:
     site.customers.place(in_s=12)
     burst(site)
     site.processes.supervise(4)
+    _refund_latest(site)
     return ended
+
+
+def _refund_latest(site: Site) -> None:
+    """A write-back that is repeated would make these orders paid again."""
+    for ticket in sorted(ticket for ticket, row in site.judge.read().rows.items() if row.paid)[-2:]:
+        site.customers.refund(site.customers.orders[ticket])
 
 
 # -- wrong volumes ------------------------------------------------------------------------------------
@@ -150,7 +160,7 @@ def restore_drill(site: Site) -> None:
     shutil.rmtree(site.folder / "drill")
     _excuse_restore(site, ended)
     for ticket, row in site.judge.read().rows.items():
-        reports = {Work("charge", ticket): row.charge, Work("mail", ticket): row.mail}
+        reports = row.reports(ticket)
         site.judge.exempt(Exemption.REPORTED_BY_DRILL, (work for work in reports if reports[work] == "in-doubt"))
     burst(site)
     _accept(site, ended)
@@ -163,6 +173,24 @@ def restore_nodes(site: Site) -> None:
     ended = move_on_from(site, partial(_back_up, site))
     burst(site)
     _begin_incarnation(site, ended)
+
+
+def restores(site: Site) -> None:
+    """Lose all data directories under load, again and again, and restore a backup that is well behind."""
+    for _ in range(site.plan.restores):
+        ended, first, decisions = _ended_charges(site), len(site.customers.orders), site.operator.decisions
+        _back_up(site)
+        site.customers.limit = math.inf
+        site.processes.supervise(BACKUP_AGE_S + site.random.random())
+        _refund_latest(site)
+        site.customers.limit = len(site.customers.orders) + 2 / site.load.pause_s
+        rows = [row for ticket, row in site.judge.read().rows.items() if ticket > first]
+        _begin_incarnation(site, ended)
+        site.recover()
+        site.report(
+            f"{len(rows)} orders since the backup, {sum(row.charge in FINAL for row in rows)} reported back and "
+            f"{sum(row.refunded for row in rows)} refunded; {site.operator.decisions - decisions} decisions"
+        )
 
 
 def total_loss(site: Site) -> None:
@@ -220,12 +248,15 @@ def _begin_incarnation(site: Site, ended_before_backup: set[int], *options: str,
 
 def _excuse_restore(site: Site, ended_before_backup: set[int]) -> list[Work]:
     """Returns the charges whose cancellations a restored cluster may have forgotten."""
+    if site.keeps_rows:
+        evidence = site.judge.read()
+        for ticket, row in evidence.rows.items():
+            evidence.finished |= {work for work, state in row.reports(ticket).items() if state in FINAL}
+        return []
     orders = site.customers.orders
     tickets = set(orders) - ended_before_backup
-    cancelled = [
-        Work("charge", ticket) for ticket in tickets if orders[ticket].cancel_requested and not site.keeps_rows
-    ]
-    site.judge.exempt(Exemption.ENDED_AGAIN, (Work("charged", ticket) for ticket in tickets))
+    cancelled = [Work("charge", ticket) for ticket in tickets if orders[ticket].cancel_requested]
+    site.judge.exempt(Exemption.ENDED_AGAIN, (Work(each, ticket) for ticket in tickets for each in ("charged", "ship")))
     site.judge.exempt(Exemption.CANCELLATION_FORGOTTEN, cancelled)
     return cancelled
 

@@ -6,12 +6,25 @@ import json
 import math
 import time
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from .databases import Database
 from .forms import Form
-from .losses import Listed, Loss, begun
+from .losses import Listed, Loss, begun, wrong_refunds
+from .processes import Stuck
 from .providers import Providers
-from .rules import Evidence, Exemption, Silence, Violation, Work, wrong_effects, wrong_reports
+from .rules import (
+    Evidence,
+    Exemption,
+    Silence,
+    Tables,
+    Violation,
+    Work,
+    misbookings,
+    wrong_doubts,
+    wrong_effects,
+    wrong_reports,
+)
 
 ALARMS = (3, 4, 8)
 """The exit codes with which a check raises an alarm: no endpoint, no leader, and not healthy."""
@@ -30,6 +43,8 @@ class Judge:
         self._form, self._database, self._providers, self._note = form, database, providers, note
         self._silence = Silence()
         self._last_code = 0
+        self._lost: dict[str, Work] = {}
+        """What each id stood for when it was listed as lost. Its number may since belong to another order."""
 
     def exempt(self, exemption: Exemption, works: Iterable[Work]) -> None:
         self.evidence.grant(exemption, works, time.time())
@@ -41,10 +56,19 @@ class Judge:
         self.evidence.applied, self.evidence.rows = provided + tables.entries, tables.rows
         return self.evidence
 
+    def work(self, command: dict[str, Any], tables: Tables) -> Work:
+        """What a command stands for that the command line has printed."""
+        id = command["follows"] or command["id"]
+        return Work(command["effect"], (self._lost.get(id) or tables.work(command["effect"], id)).ticket)
+
     def waiting(self, due_by: float) -> list[Work]:
         """The unfinished work that was due by this time, oldest first."""
         _report(1, wrong_effects(self.read()))
+        self.expect_unfinished([])
         return self.evidence.waiting(due_by)
+
+    def expect_unfinished(self, in_doubt: Iterable[Work]) -> None:
+        _report(2, wrong_doubts(self.evidence, in_doubt))
 
     def alarm(self) -> str:
         """Run the check that monitoring runs. Returns what it says if it fails, and otherwise an empty string."""
@@ -74,36 +98,49 @@ class Judge:
         """Whether the leader has reached the database, and so has compared it with the log."""
         return not self.causes() & {"unavailable", "starting"}
 
-    def compare_lists(self, loss: Loss) -> list[Listed]:
-        """Wait until ``cluster losses`` agrees with the tables and the providers, and excuse only what it lists."""
+    def compare_lists(self, read_loss: Callable[[], Loss]) -> tuple[Loss, list[Listed]]:
+        """Wait until ``cluster losses`` agrees with the tables and the providers, and excuse only what it lists.
+
+        The loss is read again each time, because an old primary that stays up may still be written to.
+        """
         end = time.monotonic() + LISTED_WITHIN_S
+        first = lines = self._list_losses(end)
+        self._note(f"the first list has {len(first)} lines")
         while True:
-            is_compared = self.has_compared()
-            listed = [
-                Listed(
-                    loss.before.work(each["effect"], each["follows"] or each["id"]),
-                    each["lost"],
-                    each["state"],
-                    each["held"],
-                    each["may_have_been_applied"],
-                )
-                for each in self._form.lines("cluster", "losses")
-            ]
+            is_compared, loss = self.has_compared(), read_loss()
+            listed = [_listed(each, loss) for each in lines]
             provided, now = set(dict(self._providers.applied[:])), self._database.tables()
+            _report(1, misbookings(loss.before.entries + now.entries))
             faults = list(loss.wrong_lists(listed, provided, now))
             if (is_compared and not faults) or time.monotonic() > end:
                 break
             self._form.processes.supervise(1)
+            lines = self._list_losses(end)
         self._note("\n".join(["listed as lost:", *(f"{each.lost} of {each.work}, {each.state}" for each in listed)]))
-        _report(4, faults)
+        _report(4, [*faults, *loss.wrong_first_list([_listed(each, loss) for each in first])])
         if listed and not self.check(strict=self._form.processes.product.strict):
             raise Violation(4, "losses are listed, but the check passes")
-        self.exempt(Exemption.LOST_WITH_DATABASE, begun(listed, provided | set(dict(now.entries))))
+        self._lost |= {line["id"]: each.work for line, each in zip(lines, listed, strict=True) if each.lost == "row"}
+        self.exempt(Exemption.LOST_WITH_DATABASE, begun(listed, provided))
         # A cancellation that was lost before the cluster had read it is like one that was rolled back.
         for work in loss.cancellations - {each.work for each in listed if each.lost == "cancellation"}:
-            if ("cancel", str(work)) in loss.before.outbox:
+            if Work("cancel", work.ticket) in loss.undeleted:
                 self.evidence.orders[work.ticket].cancelled_at = math.inf
-        return listed
+        return loss, listed
+
+    def _list_losses(self, end: float) -> list[dict[str, Any]]:
+        while True:
+            try:
+                return self._form.lines("cluster", "losses")
+            except Stuck as error:
+                if "BUSY" not in str(error) or time.monotonic() > end:
+                    raise
+            self._form.processes.supervise(0.5)
+
+    def expect_no_losses(self) -> None:
+        if left := self._list_losses(time.monotonic() + LISTED_WITHIN_S):
+            raise Violation(4, f"{left[0]['id']} is still listed after the printed repair")
+        _report(4, wrong_refunds(self.read()))
 
     def expect_no_alarm(self) -> None:
         if said := self.alarm() or self.check(strict=False):
@@ -111,6 +148,11 @@ class Judge:
 
     def compare_reports(self) -> None:
         _report(2, wrong_reports(self.read()))
+
+
+def _listed(line: dict[str, Any], loss: Loss) -> Listed:
+    work = loss.before.work(line["effect"], line["follows"] or line["id"])
+    return Listed(work, line["lost"], line["state"], line["held"], line["may_have_been_applied"])
 
 
 def _report(rule: int, faults: Iterable[str]) -> None:

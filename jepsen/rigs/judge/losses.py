@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from .rules import Tables, Work
+from .rules import PROVIDED, Evidence, Tables, Work
 
 _FOLLOW_UPS = ("charged", "mailed")
 _UNANSWERED = ("dispatched", "in-doubt")
@@ -33,11 +33,14 @@ class Loss:
         full_orders = {ticket for ticket in self.orders if not before.rows[ticket].charge_only}
         self.rows |= {Work(effect, ticket) for ticket in full_orders for effect in ("mail", "book")}
         self.rows |= {Work("renew", work.ticket + 1) for work in self.effects if work.effect == "renew"}
+        settlements = dict(before.entries).keys() & self.effects
+        self.rows |= {Work("ship", work.ticket) for work in settlements if work.effect == "charged"}
+        self.undeleted = {before.work(*row) for row in before.outbox}
         self.cancellations = _withdrawn(before) - _withdrawn(survived)
 
     def wrong_lists(self, listed: list[Listed], provided: set[Work], now: Tables) -> Iterator[str]:
         """``provided`` is what the providers have applied. Call this before the operator repairs anything."""
-        yield from self._wrong_rows(listed, provided)
+        yield from self._wrong_rows(listed, provided, now)
         yield from self._wrong_effects(listed, now)
         # A cancellation that came too late has changed nothing, and one of a lost order is listed as a lost row.
         delivered = {
@@ -47,15 +50,23 @@ class Loss:
         }
         yield from _differences(listed, "cancellation", delivered, self.cancellations)
 
-    def _wrong_rows(self, listed: list[Listed], provided: set[Work]) -> Iterator[str]:
+    def wrong_first_list(self, listed: list[Listed]) -> Iterator[str]:
+        """Even a list that is asked for at once has the lost orders' commands, unless the answer is ``BUSY``."""
+        ordered = {work for work in self.rows - self.undeleted if work.effect in ("charge", "mail", "book")}
+        named = {each.work for each in listed if each.lost == "row"}
+        yield from (f"the row of {work} is lost, but the first list lacks it" for work in sorted(ordered - named))
+
+    def _wrong_rows(self, listed: list[Listed], provided: set[Work], now: Tables) -> Iterator[str]:
         # The tables cannot show whether the cluster had taken a row that was still in the outbox table. If such a row
         # is not listed and takes effect later, rule 1 finds it.
-        undeleted = {self.before.work(*row) for row in self.before.outbox}
         possible = self.rows | {Work(effect, ticket) for ticket in self.orders for effect in _FOLLOW_UPS}
-        certain = (self.rows - undeleted) | (possible & (provided | self.effects))
+        certain = (self.rows - self.undeleted) | (possible & (provided | self.effects))
+        # A handler whose commit got no answer runs again by itself, and its rows then come back.
+        certain -= {Work("ship", work.ticket) for work, _ in now.entries if work.effect == "charged"}
+        certain -= {Work("renew", work.ticket + 1) for work, _ in now.entries if work.effect == "renew"}
         yield from _differences(listed, "row", certain, possible)
         for work, lost, state, _, may_have_been_applied in listed:
-            is_known = lost == "row" and work.effect in ("charge", "mail") and not may_have_been_applied
+            is_known = lost == "row" and work.effect in PROVIDED and not may_have_been_applied
             if is_known and (state == "succeeded") != (work in provided):
                 yield f"{work} is listed as {state}, but took {'effect' if work in provided else 'no effect'}"
 
@@ -69,9 +80,19 @@ class Loss:
         yield from _differences(listed, "effect", missing - held - traceless, missing)
 
 
-def begun(listed: list[Listed], applied: set[Work]) -> set[Work]:
-    """The commands whose rows are lost and that could no longer be held. No other such command may take effect."""
-    return {work for work, lost, state, *_ in listed if lost == "row" and (work in applied or state in _UNANSWERED)}
+def begun(listed: list[Listed], provided: set[Work]) -> set[Work]:
+    """The calls of providers that have lost their rows, but could no longer be held. Only those may take effect."""
+    lost = [each for each in listed if each.lost == "row" and each.work.effect in PROVIDED]
+    return {each.work for each in lost if each.work in provided or each.state in _UNANSWERED}
+
+
+def wrong_refunds(evidence: Evidence) -> Iterator[str]:
+    """The operator refunds by the listed payloads, so those must name exactly the charges without orders."""
+    named = evidence.named_to_operator
+    for work in dict(evidence.applied):
+        if work.effect == "charge" and work.ticket not in evidence.rows and work not in named:
+            yield f"{work} has no order, and no list has told the operator to refund it"
+    yield from (f"{work} is listed for a refund, but has its order" for work in named if work.ticket in evidence.rows)
 
 
 def _differences(listed: list[Listed], lost: str, certain: set[Work], possible: set[Work]) -> Iterator[str]:

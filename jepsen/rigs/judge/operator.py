@@ -1,4 +1,4 @@
-"""The person whom an alarm calls, and who does only what it prints: with the command line, and SQL for refused rows."""
+"""The person whom an alarm calls, and who does only what it prints."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ from .forms import Form
 from .judge import Judge
 from .processes import Stuck
 from .providers import Providers
-from .rules import Exemption, Tables, Work
+from .rules import Exemption, Work
 
 HANDLER_TIMEOUT_S = 8
 NOTE = "--note=looked it up"
 RESOLVED_AT_ONCE = 20
+SKIPPED_NUMBERS = 10_000
 
 Command = dict[str, Any]
 """A command as the command line prints it."""
@@ -34,8 +35,6 @@ class Operator:
         self._form, self._database, self._providers, self._judge, self._note = form, database, providers, judge, note
         self._in_doubt_since: dict[tuple[str, int], float] = {}
         self._lost_rows: set[str] = set()
-        self._renewed: set[str] = set()
-        """The renewals whose rows are lost but whose effects exist, according to the list of losses."""
 
     def attend(self, alarm: str) -> None:
         """Deal with what the alarm names, once the cause is repaired. Doing more would hide a missing alarm."""
@@ -43,7 +42,9 @@ class Operator:
             if self.expects_loss:
                 self._repair_loss(alarm)
             if "--state in-doubt" in alarm:
-                for command, work in self._list("in-doubt", RESOLVED_AT_ONCE):
+                in_doubt = self._list("in-doubt", RESOLVED_AT_ONCE)
+                self._judge.expect_unfinished(work for _, work in in_doubt)
+                for command, work in in_doubt:
                     self._resolve(command, work)
             if "--state dead" in alarm:
                 self._redrive()
@@ -76,7 +77,7 @@ class Operator:
     def _list(self, state: str, limit: int = 10_000) -> list[tuple[Command, Work]]:
         commands = self._form.lines("command", "list", f"--state={state}", f"--limit={limit}")
         tables = self._database.tables()
-        return [(command, _work(command, tables)) for command in commands]
+        return [(command, self._judge.work(command, tables)) for command in commands]
 
     def _show(self, id: str) -> Command:
         return dict(json.loads(self._form.fencepost("-o", "json", "command", "show", id)))
@@ -103,7 +104,7 @@ class Operator:
             self.run("command", "discard", id, check=True)
         for line in self.run("-o", "jsonl", "command", "redrive", "--all", "--yes").stdout.splitlines():
             if id := json.loads(line).get("id"):
-                self._excuse_move(dead.get(id) or _work(self._show(id), self._database.tables()))
+                self._excuse_move(dead.get(id) or self._judge.work(self._show(id), self._database.tables()))
         for command, work in self._list("dead"):
             if self._providers.has_applied(work):  # The cluster redrove it, and was then restored.
                 self._resolve_as_done(command["id"])
@@ -126,40 +127,27 @@ class Operator:
     # -- a database or a log that has gone back -------------------------------------------------------
 
     def _repair_loss(self, alarm: str) -> None:
-        """Execute the lost effects again, and cancel the commands whose orders no longer exist."""
+        """Follow the runbook, with only those steps and options that the alarm prints."""
+
+        def printed(*options: str) -> list[str]:
+            return [option for option in options if option in alarm]
+
         if "fencepost cluster losses" in alarm:
-            losses, tables = self._form.lines("cluster", "losses"), self._database.tables()
-            self._lost_rows |= {each["id"] for each in losses if each["row_lost"]}
-            renewals = [each for each in losses if each["effect"] == "renew" and each["state"] == "succeeded"]
-            self._renewed |= {each["id"] for each in renewals if each["lost"] == "row"}
-            self._renewed -= {each["id"] for each in losses if each["lost"] == "effect"}
-            redone = [each for each in losses if each["lost"] == "effect" and not each["row_lost"]]
-            self._judge.exempt(Exemption.REDONE, (_work(each, tables) for each in redone))
+            self._read_losses(self._form.lines("cluster", "losses", *printed("--details")))
+        if "sequences" in alarm:
+            self._decide("move the sequence of the orders")
+            self._database.skip_numbers(SKIPPED_NUMBERS)
         if "fencepost cluster redo db" in alarm:
             self.run("cluster", "redo", "db", check=True)
         if "fencepost cluster accept app" in alarm:
-            self.run("cluster", "accept", "app", *["--cancel"] * ("--cancel" in alarm), check=True)
-        if "refused row" in alarm:
-            self._repair_refused_rows()
+            self.run("cluster", "accept", "app", *printed("--cancel", "--take-new-rows"), check=True)
 
-    def _repair_refused_rows(self) -> None:
-        """Delete a row if it is the same work as the lost command and its effect exists. Otherwise give it a new id.
-
-        Only a renewal is the same work, because a booking under a lost id belongs to a new order. The next row of a
-        lane may be refused as soon as the row before it has been taken.
-        """
-        execute = self._database.execute
-        while rows := execute("SELECT id, operation_id FROM fencepost_outbox WHERE error LIKE 'OPERATION_ID_REUSED%'"):
-            for row, id in sorted(rows):
-                if id in self._renewed:
-                    self._decide(f"delete the refused row of {id}")
-                    execute("DELETE FROM fencepost_outbox WHERE id = :row", row=row)
-                else:
-                    self._decide(f"give a refused row the id {id}-new")
-                    rename = "UPDATE fencepost_outbox SET operation_id = :id, error = NULL WHERE id = :row"
-                    execute(rename, id=f"{id}-new", row=row)
-            self._form.processes.supervise(1)
-
-
-def _work(command: Command, tables: Tables) -> Work:
-    return tables.work(command["effect"], command["follows"] or command["id"])
+    def _read_losses(self, losses: list[Command]) -> None:
+        tables = self._database.tables()
+        self._lost_rows |= {each["id"] for each in losses if each["row_lost"]}
+        redone = [each for each in losses if each["lost"] == "effect" and not each["row_lost"]]
+        self._judge.exempt(Exemption.REDONE, (self._judge.work(each, tables) for each in redone))
+        for each in losses:
+            may_be_paid = each["state"] == "succeeded" or each["may_have_been_applied"]
+            if each["lost"] == "row" and each["effect"] == "charge" and may_be_paid and each.get("payload"):
+                self._judge.evidence.named_to_operator.add(Work("charge", json.loads(each["payload"])["ticket"]))

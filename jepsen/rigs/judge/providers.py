@@ -1,4 +1,4 @@
-"""The shop's providers: payments, which recognises idempotency keys, and mail, which does not."""
+"""The shop's providers: payments and shipping, which recognise idempotency keys, and mail, which does not."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ class Providers(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Request)
         self.applied: list[tuple[Work, float]] = []
         self.trouble: Trouble | None = None
+        self.kept_waiting: str | None = None
+        """The customer whose charge is applied, but gets no answer until this changes."""
         self._known: set[str | Work] = set()
         self._lock = threading.Lock()
 
@@ -75,6 +77,8 @@ class _Request(BaseHTTPRequestHandler):
         else:
             status = self.server.apply(work, request)
             time.sleep(0.05)  # This leaves time for a kill between an effect and its outcome.
+            while work.effect == "charge" and request["customer"] == self.server.kept_waiting:
+                time.sleep(0.05)
         self.send_response_only(status)
         self.end_headers()
 

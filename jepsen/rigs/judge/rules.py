@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -14,12 +15,16 @@ STALL_AFTER_S = 10
 PATIENCE_S = STALL_AFTER_S + 15
 """How long work may stand still while the check passes."""
 CLOCK_ERROR_S = 0.25
+FAR_S = 86_400.0
+"""An order that is due this much later can always be cancelled in time. No run waits for it."""
 LEDGERS = 3
 """The number of lanes for bookings."""
 FINAL = ("succeeded", "failed", "cancelled")
 """The endings that wait for nobody."""
 FOLLOWS = {"charged": "charge", "mailed": "mail"}
 """The effect whose ending each follow-up reports."""
+PROVIDED = ("charge", "mail", "ship")
+"""The effects outside the shop's database."""
 
 
 class Violation(Exception):
@@ -73,6 +78,8 @@ class Order:
     """When the shop confirmed the cancellation."""
     found_unpaid: bool = False
     """Whether an operator has resolved the charge as failed after its cancellation."""
+    astray: bool = False
+    """Whether it went to a primary that had lost its address. It then has no place among the orders of the new one."""
 
     def precedes(self, other: Order) -> bool:
         return self.confirmed and self.answered_at <= other.placed_at
@@ -92,6 +99,11 @@ class Row(NamedTuple):
     mail: str | None
     withdrawn: bool = False
     charge_only: bool = False
+    paid: bool = False
+    refunded: bool = False
+
+    def reports(self, ticket: int) -> dict[Work, str | None]:
+        return {Work("charge", ticket): self.charge, Work("mail", ticket): self.mail}
 
 
 @dataclass
@@ -102,11 +114,15 @@ class Tables:
     entries: list[tuple[Work, float]]
     outbox: list[tuple[str, str]]
     """The effect and the operation id of each row in the outbox table."""
+    shipments: dict[str, int] = field(default_factory=dict)
+    """The ticket for the id of each shipment."""
 
     def work(self, effect: str, id: str) -> Work:
-        """For a follow-up, give the id of the command that it follows. A booking without an order has the ticket 0."""
-        number = int(id.split("-")[1])
-        return Work(effect, self._tickets.get(number, 0) if effect == "book" else number)
+        """For a follow-up, give the id of the command that it follows. Work without an order has the ticket 0."""
+        id = id.partition("~")[0]
+        if not (named := re.fullmatch(r"([a-z]+)-(\d+)", id)):
+            return Work(effect, self.shipments.get(id, 0))
+        return Work(effect, self._tickets.get(int(named[2]), 0) if named[1] in ("charge", "book") else int(named[2]))
 
     @cached_property
     def _tickets(self) -> dict[int, int]:
@@ -123,6 +139,10 @@ class Evidence:
     ordered_follow_ups: bool = True
     exempt: dict[Exemption, Counter[Work]] = field(default_factory=lambda: defaultdict(Counter))
     moved_at: dict[Work, float] = field(default_factory=dict)
+    finished: set[Work] = field(default_factory=set)
+    """The work whose final ending had been reported back before a restore with ``keep_rows``."""
+    named_to_operator: set[Work] = field(default_factory=set)
+    """The charges of lost rows that a list has shown as succeeded, or as possibly applied."""
 
     def grant(self, exemption: Exemption, works: Iterable[Work], now: float) -> None:
         for work in set(works):
@@ -146,6 +166,8 @@ class Evidence:
             order = self.orders[ticket]
             if row.charge not in FINAL:
                 found[Work("charge", ticket)] = min(order.due or order.placed_at, order.cancelled_at)
+            if Work("charged", ticket) in applied and Work("ship", ticket) not in applied:
+                found[Work("ship", ticket)] = applied[Work("charged", ticket)]
             if order.charge_only:
                 continue
             if row.mail not in FINAL:
@@ -166,13 +188,23 @@ class Evidence:
 # -- rule 1 -------------------------------------------------------------------------------------------
 
 
+def misbookings(entries: Iterable[tuple[Work, float]]) -> Iterator[str]:
+    for work in dict(entries):
+        if work.effect == "misbooked":
+            yield f"charge-{work.ticket} is booked on another customer's order"
+
+
 def wrong_effects(evidence: Evidence) -> Iterator[str]:
+    yield from misbookings(evidence.applied)
+    for ticket, row in evidence.rows.items():
+        if row.refunded and row.paid and not evidence.excuses(Work("charged", ticket), Exemption.ENDED_AGAIN):
+            yield f"order {ticket} was refunded, and is paid again"
     for work, count in Counter(work for work, _ in evidence.applied).items():
         if count > 1 + evidence.exempt[Exemption.ENDED_AGAIN][work]:
             yield f"{work} took effect {count} times"
     yield from _out_of_order(evidence)
     for work, at in evidence.applied:
-        if work.effect == "renew":
+        if work.effect in ("renew", "misbooked"):
             continue
         order = evidence.orders[work.ticket]
         if work.ticket not in evidence.rows and not evidence.excuses(work, Exemption.LOST_WITH_DATABASE):
@@ -195,12 +227,12 @@ def _out_of_order(evidence: Evidence) -> Iterator[str]:
 
 
 def _lane(evidence: Evidence, work: Work) -> str:
-    if work.effect == "renew" or (work.effect == "charged" and not evidence.ordered_follow_ups):
+    if work.effect in ("renew", "ship", "misbooked") or (work.effect == "charged" and not evidence.ordered_follow_ups):
         return ""
     if work.effect == "book":
         return f"ledger-{evidence.rows[work.ticket].id % LEDGERS}"
     order = evidence.orders[work.ticket]
-    return "" if order.due and work.effect != "mail" else order.customer
+    return "" if order.astray or (order.due and work.effect != "mail") else order.customer
 
 
 # -- rule 2 -------------------------------------------------------------------------------------------
@@ -211,11 +243,28 @@ def wrong_reports(evidence: Evidence) -> Iterator[str]:
     applied = dict(evidence.applied)
     for ticket, row in evidence.rows.items():
         order = evidence.orders[ticket]
-        for work, state in (Work("charge", ticket), row.charge), (Work("mail", ticket), row.mail):
+        if row.charge == "succeeded" and Work("charged", ticket) not in applied:
+            yield f"charge-{ticket} is reported as succeeded, but was not settled"
+        if Work("ship", ticket) in applied and Work("charge", ticket) not in applied:
+            yield f"order {ticket} was shipped, but not charged"
+        for work, state in row.reports(ticket).items():
             if state in FINAL and (state == "succeeded") != (work in applied):
                 yield f"{work} is reported as {state}, but took {'effect' if work in applied else 'no effect'}"
             elif state in FINAL and state != "succeeded" and not order.may_fail(work.effect):
                 yield f"{work} is reported as {state}, although nobody declined or cancelled it"
+
+
+def wrong_doubts(evidence: Evidence, in_doubt: Iterable[Work] = ()) -> Iterator[str]:
+    """``in_doubt`` is what the cluster has listed so. The shop's table may know of more."""
+    reported = (
+        work
+        for ticket, row in evidence.rows.items()
+        for work, state in row.reports(ticket).items()
+        if state == "in-doubt"
+    )
+    for work in sorted(evidence.finished.intersection([*in_doubt, *reported])):
+        if not evidence.excuses(work, Exemption.REPORTED_BY_DRILL):
+            yield f"{work} had finished before the restore, and is in doubt"
 
 
 class Silence:

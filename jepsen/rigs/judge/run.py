@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from . import disasters, failovers, incidents
+from .databases import PRIMARIES
 from .processes import Product
+from .rules import FAR_S
 from .site import DATABASES, FORMS, Plan, Site
 
 DRAWN_LOADS = ("quiet", "steady", "busy")
@@ -40,7 +42,9 @@ _ONLY_WITH = {
     failovers.failover: "postgres",
 }
 _SERIES = [failovers.lagging_failovers, failovers.synchronous_failovers]
-EVENTS = {event.__name__: event for event in [*_ANYWHERE, *_ONLY_WITH, disasters.total_loss, *_SERIES]}
+EVENTS = {
+    event.__name__: event for event in [*_ANYWHERE, *_ONLY_WITH, disasters.total_loss, disasters.restores, *_SERIES]
+}
 
 
 def draw(seed: int, **fixed: Any) -> Plan:
@@ -57,11 +61,18 @@ def draw(seed: int, **fixed: Any) -> Plan:
         "attempts": chance.choice([3, 10_000]),
         "events": tuple(event.__name__ for event in chance.sample(possible, 3)),
     }
+    if "failover" in fixed.get("events", drawn["events"]):
+        drawn["primaries"] = (chance.choice(PRIMARIES),)
     return Plan(seed, **{**drawn, **fixed, "form": form, "database": database})
 
 
 def total_loss(seed: int, orders: int, **fixed: Any) -> Plan:
     return replace(Plan(seed, "cluster", "postgres", "rush", ("total_loss",), query=True, orders=orders), **fixed)
+
+
+def restore_series(seed: int, count: int, **fixed: Any) -> Plan:
+    """Two seeds in a row have each form. No query can hide that a finished mail has gone in doubt."""
+    return replace(Plan(seed, list(FORMS)[seed % 2], "postgres", "lively", ("restores",), restores=count), **fixed)
 
 
 def failover_series(seed: int, count: int, **fixed: Any) -> Plan:
@@ -75,7 +86,7 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
     """Returns a summary. Raises :class:`~.rules.Violation` or :class:`~.processes.Stuck`."""
     with ExitStack() as stack:
         site = Site(plan, product, folder, stack)
-        if plan.orders or plan.failovers:
+        if plan.orders or plan.failovers or plan.restores:
             site.customers.limit = 0
         with site.customers.shopping():
             incidents.burst(site)
@@ -94,8 +105,8 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
                 site.recover()
         # Every schedule comes due, also the cancelled ones, and the recurring job must run once more.
         evidence = site.judge.read()
-        last = max(*evidence.unfinished().values(), *(order.due or 0 for order in evidence.orders.values()))
-        site.processes.supervise(last + 0.5 - time.time())
+        times = [*evidence.unfinished().values(), *(order.due or 0 for order in evidence.orders.values())]
+        site.processes.supervise(max(at for at in times if at < time.time() + FAR_S / 2) + 0.5 - time.time())
         site.recover()
         site.judge.compare_reports()
         site.judge.expect_no_alarm()
@@ -103,6 +114,7 @@ def run(plan: Plan, product: Product, folder: Path) -> str:
     charges = sum(work.effect == "charge" for work, _ in evidence.applied)
     totals = (
         f"{len(evidence.rows)} orders, {charges} charges, {timely} timely cancellations, "
+        f"{sum(row.refunded for row in evidence.rows.values())} refunds, "
         f"{evidence.next_renewal().ticket - 1} renewals, {site.operator.decisions} decisions"
     )
     return "\n  ".join([totals, *site.figures])

@@ -1,7 +1,8 @@
 """The application under test. It uses only public names, and runs from a copy in the folder of each run.
 
 An order has three commands: a ``keyed`` charge, a ``naked`` mail, and a booking in the shop's own database. Follow-ups
-report the first two back. Every database handler adds a row to ``entries``, which has no unique key to hide a repeat.
+report the first two back, and that of a payment enqueues the shipment. Every database handler adds a row to
+``entries``, which has no unique key to hide a repeat.
 """
 
 import json
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from sqlalchemy import Boolean, Column, Double, Integer, MetaData, Table, Text, create_engine, event
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.orm import Session
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
@@ -39,6 +40,8 @@ orders = Table(
     Column("mail", Text),
     Column("withdrawn", Boolean, default=False),
     Column("charge_only", Boolean),
+    Column("paid", Boolean, default=False),
+    Column("refunded", Boolean, default=False),
     sqlite_autoincrement=True,
 )
 entries = Table(
@@ -48,23 +51,42 @@ entries = Table(
     Column("effect", Text),
     Column("ticket", Integer),
     Column("at", Double, default=lambda: datetime.now(UTC).timestamp()),
+    Column("enqueued", Text),
 )
 add_tables(metadata)
-engine = create_engine(os.environ["DATABASE_URL"], pool_size=10, pool_pre_ping=True)
-sessions = sessionmaker(engine)
 
+
+class Pool:
+    """Keeps its connections until an administrator touches the file with this name."""
+
+    def __init__(self, name: str) -> None:
+        url = os.environ["DATABASE_URL"]
+        self.engine = create_engine(url, pool_size=10, pool_pre_ping=True, connect_args=SETTINGS["driver"])
+        self._file, self._touched_ns = Path(name), 0
+
+    def session(self) -> Session:
+        with suppress(FileNotFoundError):
+            if (touched_ns := self._file.stat().st_mtime_ns) != self._touched_ns:
+                self.engine.dispose()
+                self._touched_ns = touched_ns
+        return Session(self.engine)
+
+
+views, handlers = Pool("reconnect-views"), Pool("reconnect-handlers")
 retry = Retry(max_attempts=SETTINGS["attempts"], backoff_max_s=2)
 outbox = Outbox()
 outbox.source("app", url_env="DATABASE_URL", **SETTINGS["source"])
-outbox.database("db", connect=sessions, retry=retry)
+outbox.database("db", connect=handlers.session, retry=retry)
 outbox.handlers("payments", guarantee="keyed", retry=retry)
 outbox.handlers("mails", guarantee="naked", allow_duplicates=True, retry=retry)
 
 
 @dataclass
 class Order:
+    number: int
+    """The id of the order's row. A database that has gone back gives it out again."""
     ticket: int
-    """The customer's number for the order. Unlike the row's id, it is not given out again after a restore."""
+    """The customer's name for the order, which is never given out again."""
     customer: str
     declined: bool
     due: float | None
@@ -96,8 +118,8 @@ def meet_bug(effect: str, ticket: int) -> Callable[..., None]:
 # -- handlers -----------------------------------------------------------------------------------------
 
 
-def enter(session: Session, effect: str, ticket: int) -> None:
-    session.execute(entries.insert(), {"effect": effect, "ticket": ticket})
+def enter(session: Session, effect: str, ticket: int, enqueued: str | None = None) -> None:
+    session.execute(entries.insert(), {"effect": effect, "ticket": ticket, "enqueued": enqueued})
     event.listen(session, "after_commit", meet_bug(effect, ticket))
 
 
@@ -119,11 +141,20 @@ def send(effect: str, order: Order, key: str = "") -> None:
     afterwards()
 
 
+@outbox.effect(resource="payments", timeout_s=600)
+def ship(context: EffectContext, order: Order) -> None:
+    send("ship", order, key=context.operation_id)
+
+
 @outbox.effect(resource="db")
 def charged(context: EffectContext, ending: Ending[Order, bool], session: Session) -> None:
-    session.execute(orders.update().filter_by(ticket=ending.request.ticket).values(charge=str(ending.state)))
-    if ending.state == "succeeded":
-        enter(session, "charged", ending.request.ticket)
+    """It finds the order by its number, and uses the ticket only to tell the judge whose order that was."""
+    order, paid = ending.request, ending.state == "succeeded"
+    change = orders.update().filter_by(id=order.number).values(charge=str(ending.state), paid=paid)
+    if session.scalar(change.returning(orders.c.ticket)) not in (order.ticket, None):
+        enter(session, "misbooked", order.ticket)
+    if paid:
+        enter(session, "charged", order.ticket, ship.enqueue(session, order))
 
 
 @outbox.effect(resource="db")
@@ -177,23 +208,27 @@ def place(session: Session, order: dict[str, Any], abandoned: bool, charge_only:
 
 
 def submit(session: Session, order: dict[str, Any], commands: list[str]) -> None:
-    new = Order(**order)
+    new = Order(session.execute(orders.select().filter_by(ticket=order["ticket"])).one().id, **order)
     if "charge" in commands:
         place = {"not_before": datetime.fromtimestamp(new.due, UTC)} if new.due else {"lane": new.customer}
-        charge.enqueue(session, new, id=f"charge-{new.ticket}", **place)
+        charge.enqueue(session, new, id=f"charge-{new.number}", **place)
     if "mail" in commands:
         mail.enqueue(session, new, id=f"mail-{new.ticket}", lane=new.customer)
     if "book" in commands:
-        row = session.execute(orders.select().filter_by(ticket=new.ticket)).one().id
-        book.enqueue(session, row, id=f"book-{row}", lane=f"ledger-{row % SETTINGS['ledgers']}")
+        book.enqueue(session, new.number, id=f"book-{new.number}", lane=f"ledger-{new.number % SETTINGS['ledgers']}")
+    if "ship" in commands:
+        settled = entries.select().filter_by(effect="charged", ticket=new.ticket).order_by(entries.c.id)
+        ship.enqueue(session, new, id=session.execute(settled).all()[-1].enqueued)
     if "cancel" in commands:
         session.execute(orders.update().filter_by(ticket=new.ticket).values(withdrawn=True))
-        enqueue_cancel(session, f"charge-{new.ticket}")
+        enqueue_cancel(session, f"charge-{new.number}")
+    if "refund" in commands:
+        session.execute(orders.update().filter_by(ticket=new.ticket, paid=True).values(paid=False, refunded=True))
 
 
 def route(view: Callable[..., None]) -> Route:
     def transact(arguments: dict[str, Any]) -> None:
-        with sessions() as session:
+        with views.session() as session:
             view(session, **arguments)
             session.commit()
 
@@ -215,4 +250,4 @@ app = Starlette(
 )
 
 if __name__ == "__main__":
-    metadata.create_all(engine)
+    metadata.create_all(views.engine)

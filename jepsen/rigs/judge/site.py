@@ -28,6 +28,7 @@ LOADS = {
     "quiet": Load(10, 10, 2),
     "steady": Load(1, 3, 4),
     "busy": Load(0.3, 2, 4),
+    "lively": Load(0.1, 2, 16, at_once=2),
     # Fifty orders a second remain after those that are rolled back. Two cores cannot execute that many full orders.
     "brisk": Load(0.019, 2, 64, at_once=8, charge_only=0.9),
     "rush": Load(0.01, 2, 64),
@@ -51,6 +52,11 @@ class Plan:
     """The size of the event ``total_loss``."""
     failovers: int = 0
     """The size of the events ``lagging_failovers`` and ``synchronous_failovers``."""
+    restores: int = 0
+    """The size of the event ``restores``."""
+    primaries: tuple[str, ...] = ("crashes",)
+    """What the old primary does in each failover, in turn."""
+    pooler: bool = False
 
     def __str__(self) -> str:
         return f"{self.seed} {self.form} {self.database} {self.load} {','.join(self.events)}"
@@ -68,6 +74,8 @@ class Site:
         self.keeps_rows = plan.keep_rows and "keep_rows" not in product.lacks
         self.note(repr(plan))
         self.database = DATABASES[plan.database](folder, stack)
+        if isinstance(self.database, Postgres) and (plan.pooler or set(plan.primaries) != {"crashes"}):
+            self.database.add_address(stack, pooler=plan.pooler)
         self.providers = stack.enter_context(Providers().serving())
         self.processes = Processes(product, folder, self.note)
         stack.callback(self.processes.close)
@@ -93,6 +101,7 @@ class Site:
             "timeout_s": HANDLER_TIMEOUT_S,
             "period_s": self.load.period_s,
             "ledgers": LEDGERS,
+            "driver": {"prepare_threshold": None} if self.plan.pooler and self.plan.database == "postgres" else {},
         }
 
     def note(self, text: str) -> None:

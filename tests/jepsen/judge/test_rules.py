@@ -13,6 +13,7 @@ from fencepost.jepsen.rigs.judge.rules import (
     Silence,
     Violation,
     Work,
+    wrong_doubts,
     wrong_effects,
     wrong_reports,
 )
@@ -42,6 +43,8 @@ MOVED = {Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED}
     [
         ("charged-1 charged-1", "charged-1 took effect 2 times", {Exemption.ENDED_AGAIN}),
         ("charged-1 charged-1 charged-1", "charged-1 took effect 3 times", set()),
+        ("ship-1 ship-1", "ship-1 took effect 2 times", {Exemption.ENDED_AGAIN}),
+        ("misbooked-5", "charge-5 is booked on another customer's order", set()),
         ("charge-4 charge-1", "charge-4 overtook charge-1", MOVED),
         ("charged-4 charged-1", "charged-4 overtook charged-1", MOVED),
         ("mail-3 mail-2", "mail-3 overtook mail-2", MOVED),
@@ -58,6 +61,31 @@ def test_wrong_effect_is_found_unless_it_is_exempt(applied, fault, excuses):
         evidence = shop(applied)
         evidence.exempt[exemption][evidence.applied[-1][0]] = 1
         assert list(wrong_effects(evidence)) == ([] if exemption in excuses else [found])
+
+
+@pytest.mark.parametrize("exemption", Exemption)
+def test_refunded_order_must_not_be_paid_again(exemption):
+    evidence = shop("")
+    evidence.rows[1] = Row(1, "succeeded", None, refunded=True)
+    assert not list(wrong_effects(evidence))
+    evidence.rows[1] = evidence.rows[1]._replace(paid=True)
+    evidence.exempt[exemption][work("charged-1")] = 1
+    assert any(wrong_effects(evidence)) != (exemption is Exemption.ENDED_AGAIN)
+
+
+def test_finished_work_must_not_be_listed_or_reported_as_in_doubt():
+    evidence = shop("mail-1 mail-2")
+    evidence.finished = {work("mail-1")}
+    evidence.rows[2] = Row(2, None, "in-doubt")
+    assert not list(wrong_doubts(evidence, [work("mail-2")]))
+    assert list(wrong_doubts(evidence, [work("mail-1")]))
+    evidence.rows[1] = Row(1, None, "in-doubt")
+    assert list(wrong_doubts(evidence))
+
+
+def test_settled_order_is_unfinished_until_it_is_shipped():
+    assert work("ship-1") in shop("charge-1 charged-1").unfinished()
+    assert work("ship-1") not in shop("charge-1 charged-1 ship-1").unfinished()
 
 
 def test_orders_that_overlap_may_take_effect_in_either_order():
@@ -95,8 +123,10 @@ def test_no_exemption_excuses_work_that_was_never_done(exemption):
 @pytest.mark.parametrize(
     ("applied", "ticket", "state", "right"),
     [
-        ("charge-1", 1, "succeeded", True),
-        ("", 1, "succeeded", False),
+        ("charge-1 charged-1", 1, "succeeded", True),
+        ("charge-1", 1, "succeeded", False),
+        ("ship-2", 2, "cancelled", False),
+        ("charged-1", 1, "succeeded", False),
         ("", 1, "failed", False),
         ("", 2, "cancelled", True),
         ("charge-2", 2, "cancelled", False),
