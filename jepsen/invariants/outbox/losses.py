@@ -55,7 +55,8 @@ class TrueLosses(Property):
     def _has_happened(self, machine: OutboxMachine, loss: CommandLoss) -> bool:
         world, name = self.ledger.world, loss.operation_id
         if loss.lost is Lost.EFFECT:
-            return name in world.resources[loss.name].lost_effects
+            lost = world.resources[loss.name].lost_effects
+            return name in lost or not lost.isdisjoint(world.reports.predecessors(name))
         assert world.database is not None
         if loss.lost is Lost.CANCELLATION:
             return name in world.database.lost_cancellations or name in world.database.undated_cancellations

@@ -7,7 +7,9 @@ from copy import copy
 
 from fencepost.jepsen.invariants.outbox.answers import TrueAnswers
 from fencepost.jepsen.invariants.outbox.effects import OutcomeRecorded
+from fencepost.jepsen.invariants.outbox.losses import TrueLosses
 from fencepost.outbox.state.command_state import CommandState
+from fencepost.outbox.state.loss_table import CommandLoss, LossStatus, Lost
 from fencepost.outbox.state.state import FollowUp
 
 from .answering import APPLIED, say
@@ -40,3 +42,13 @@ def test_follow_up_inherits_only_the_success_of_the_same_report_in_an_earlier_in
                 say(it, follow_up.id, "succeeded")
             with nullcontext() if is_inherited else it.breaks(OutcomeRecorded, "took effect 0 times"):
                 it.of(OutcomeRecorded)._check(command, it.world.resources["ledger"])
+
+
+def test_follow_up_may_be_listed_as_lost_only_if_its_predecessor_has_lost_its_effect() -> None:
+    with scene() as it:
+        it.world.reports.add(report("old"), 1)
+        it.world.reports.add(report("new"), 2)
+        loss = CommandLoss(1, Lost.EFFECT, "new", "ledger", LossStatus.OPEN, 0)
+        for name, has_happened in (("another", False), ("old", True)):
+            it.world.resources["ledger"].lost_effects.add(name)
+            assert it.of(TrueLosses)._has_happened(it.leader.node.machine, loss) == has_happened
