@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import sys
+import threading
+import traceback
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
@@ -52,14 +55,26 @@ def driver_finder(connection: Any, own: Callable[[], Any]) -> Callable[[], Any]:
         return lambda: wrapper.connection
     if not is_instance(connection, "sqlalchemy", "Session", "Connection", "AsyncSession", "AsyncConnection"):
         return lambda: connection
+    thread = threading.get_ident() if is_instance(connection, "sqlalchemy", "Session") else None
 
     def find() -> Any:
         found = own() or getattr(connection, "sync_session", None) or getattr(connection, "sync_connection", connection)
-        if is_instance(found, "sqlalchemy", "Session"):  # An application's listener is sending the first statement.
+        if is_instance(found, "sqlalchemy", "Session"):
+            if thread and (pinged := _pinged_on(thread)):
+                return pinged
+            # An application's listener is sending the first statement.
             [found] = {each for each, *_ in found.get_transaction()._connections.values()}
         return found._dbapi_connection.driver_connection
 
     return find
+
+
+def _pinged_on(thread: int) -> Any:
+    """The connection that SQLAlchemy's pool is pinging on this thread. No event and no attribute shows it."""
+    for frame, _ in traceback.walk_stack(sys._current_frames()[thread]):
+        if frame.f_code.co_name == "do_ping":
+            return frame.f_locals.get("dbapi_connection")
+    return None
 
 
 def _give_back(connect: Any, connection: Any) -> Any:
