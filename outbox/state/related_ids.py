@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import re
 
 from .codec import OPERATION_ID_BYTES_MAX
 
 GENERATIONS_MAX = 9
-_SUFFIX = re.compile(r"~reused-([2-9])\Z")
+_REUSED = "~reused-"
+_GENERATIONS = {str(each): each for each in range(2, GENERATIONS_MAX + 1)}
 _TAG = "-8fe7-a90"
 """The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
 
@@ -23,13 +23,18 @@ def is_derived(operation_id: str) -> bool:
     return operation_id[13:22] == _TAG and len(original_of(operation_id)) == 36
 
 
+def _split(operation_id: str) -> tuple[str, int]:
+    original, _, number = operation_id.rpartition(_REUSED)
+    return (original, _GENERATIONS[number]) if original and number in _GENERATIONS else (operation_id, 1)
+
+
 def original_of(operation_id: str) -> str:
-    return _SUFFIX.sub("", operation_id)
+    return _split(operation_id)[0]
 
 
 def successor_of(operation_id: str) -> str:
     """The id for a row whose own id is a lost row's. Empty if the suffix does not fit, or it was reused too often."""
-    generation = int(found[1]) + 1 if (found := _SUFFIX.search(operation_id)) else 2
-    successor = f"{original_of(operation_id)}~reused-{generation}"
+    original, generation = _split(operation_id)
+    successor = f"{original}{_REUSED}{generation + 1}"
     fits = len(successor.encode(errors="replace")) <= OPERATION_ID_BYTES_MAX
-    return successor if fits and generation <= GENERATIONS_MAX else ""
+    return successor if fits and generation < GENERATIONS_MAX else ""
