@@ -21,6 +21,7 @@ listen_addr = 127.0.0.1
 listen_port = {port}
 unix_socket_dir =
 auth_type = any
+admin_users = owner
 pool_mode = transaction
 max_client_conn = 200
 default_pool_size = 40
