@@ -169,6 +169,7 @@ def _reuse_numbers(site: Site, loss: Loss) -> Order:
     number = max((row.id for ticket, row in loss.before.rows.items() if orders[ticket].customer == waiting), default=0)
     while site.database.execute("SELECT max(id) FROM orders")[0][0] < number:
         _place(site)
+    site.note("lost numbers are in use again")
     site.providers.kept_waiting = None
     burst(site)
     return late

@@ -135,6 +135,7 @@ class Judge:
             except Stuck as error:
                 if "BUSY" not in str(error) or time.monotonic() > end:
                     raise
+                self._note(str(error))
             self._form.processes.supervise(0.5)
 
     def expect_no_losses(self) -> None:
