@@ -248,9 +248,9 @@ async def test_handler_that_hangs(app):
 
 @everywhere
 async def test_handler_that_overruns(app, monkeypatch):
-    def begin(runner, leader, attempt, timeout_s=None, *more, begin=HandlerRunner.begin):
+    def begin(runner, leader, attempt, timeout_s=None, *more, begin=HandlerRunner.begin, **named):
         is_first = (attempt.operation_id, attempt.number) == ("waits", 1)
-        return begin(runner, leader, attempt, TIMEOUT_S if is_first else timeout_s, *more)
+        return begin(runner, leader, attempt, TIMEOUT_S if is_first else timeout_s, *more, **named)
 
     async def is_retried():
         return (await app.client.get("waits")).attempt > 1
