@@ -503,7 +503,8 @@ async def test_ledger_recognises_kept_rows_that_the_cluster_had_forgotten(shop, 
 
 
 @only_postgres
-async def test_kept_row_is_not_repeated_at_a_resource_that_knows_only_positions(shop):
+@pytest.mark.parametrize("state", ["succeeded", "in-doubt"])
+async def test_kept_row_is_not_repeated_at_a_resource_that_knows_only_positions(shop, state):
     shop.execute("CREATE TABLE books(id text)")
     books = KEEP + BOOKS.format(keys=shop.keys + 'dedupe = "ordered-lane"\nlane_results = 1\nbatch_limit = 1')
     async with shop.node(books):
@@ -512,11 +513,13 @@ async def test_kept_row_is_not_repeated_at_a_resource_that_knows_only_positions(
         for name in "abde":
             await take(shop, name, resource="books", lane="a")
         await reaches(shop, "e", "succeeded")
+    if state == "in-doubt":
+        shop.execute("DELETE FROM fencepost_endings")  # As if the successes had not been copied yet.
     await restore(shop)
     async with shop.node(books):
         await take(shop, "c", resource="books", lane="other")
         await reaches(shop, "c", "succeeded")
-        await reaches(shop, "a", "in-doubt")
+        await reaches(shop, "a", state)
     assert shop.execute("SELECT count(*) FROM books").fetchone() == (5,)
 
 

@@ -243,7 +243,7 @@ async def test_an_application_needs_only_the_insert_privilege(shop):
 
 @only_postgres
 async def test_another_server_behind_the_same_connection_is_compared_before_any_read_or_stamp(shop, table):
-    table._started -= 1
+    table.server += "0"
     with pytest.raises(TableChanged):
         await table.read(Skipped())
     with pytest.raises(TableChanged):
