@@ -44,7 +44,7 @@ from ..outbox.state.transitions import AttemptVerdict, Ruling
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
-from ..runtime.embedding.envelope import decode_version
+from ..runtime.embedding.applying.envelope import decode_version
 from .output import token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}

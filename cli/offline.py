@@ -16,8 +16,8 @@ from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.snapshot_format import decode_snapshot, skip
-from ..runtime.embedding.envelope import SNAPSHOT_MAGIC, decode_envelope
-from ..runtime.embedding.snapshot_head import decode_head
+from ..runtime.embedding.applying.envelope import SNAPSHOT_MAGIC, decode_envelope
+from ..runtime.embedding.applying.snapshot_head import decode_head
 from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.directory.identity import read_identity

@@ -58,16 +58,17 @@ from ..transport.wire.history import founder_name
 from .drill.allowing import DrillCalls
 from .drill.permits import Drill
 from .drill.sources import guarded
-from .embedding.applying import ProposalApplier
-from .embedding.disk.driver import DiskDriver
-from .embedding.endings import Deliveries, MachineResource
+from .embedding.applying.applier import ProposalApplier
+from .embedding.applying.endings import Deliveries, MachineResource
+from .embedding.hosts.disk.host import DiskDriver
+from .embedding.hosts.missing import ProposalGuard
+from .embedding.verdicts.gate import MachineVersions, as_versioned
+from .embedding.verdicts.stalling import StallWatch
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
 from .loading import Loaded, load
-from .machine_versions import MachineVersions, as_versioned
 from .machines import applier_of
-from .missing_machine import ProposalGuard
 from .node_watch import NodeWatch
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
@@ -75,7 +76,6 @@ from .sources.agreement.repairs import RepairCalls
 from .sources.agreement.store import CounterpartStore
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
-from .stalling import StallWatch
 
 _LOG = get_logger("fencepost")
 

@@ -12,9 +12,9 @@ from ..raft.node.apply.machines import Applier, PreparedState
 from ..storage.log.recovery import Recovered, Window
 from ..storage.log.store import FileLogStore
 from ..storage.snapshots.store import FileSnapshotStore, check_log_follows
-from .machine_versions import as_versioned
+from .embedding.hosts.missing import NoApplication
+from .embedding.verdicts.gate import as_versioned
 from .machines import state_machines
-from .missing_machine import NoApplication
 from .ports import Ports, Settings
 
 _LOG = get_logger("fencepost")

@@ -8,8 +8,8 @@ from ..leases.state.machine import CoordinationMachine
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.entry import EntryKind
 from ..raft.ports import Machine
-from .embedding.applying import ProposalApplier
-from .embedding.disk.driver import DiskDriver
+from .embedding.applying.applier import ProposalApplier
+from .embedding.hosts.disk.host import DiskDriver
 
 
 def applier_of(application: object) -> ProposalApplier[Any, Any] | None:

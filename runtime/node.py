@@ -36,8 +36,8 @@ from .config.extensions import Extensions
 from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
-from .embedding.disk.defaults import with_short_log
-from .embedding.disk.driver import DiskDriver
+from .embedding.hosts.disk.defaults import with_short_log
+from .embedding.hosts.disk.host import DiskDriver
 from .loading import Loaded, load
 from .ports import Ports, Settings
 from .process.starting import Patience

@@ -17,8 +17,8 @@ from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnkno
 from ...runtime.application.outbox import Outbox
 from ...runtime.config.cluster_files import client_address, node_tables
 from ...runtime.config.extensions import Platform
+from ...runtime.embedding.applying.envelope import Retention
 from ...runtime.embedding.codec import Codec
-from ...runtime.embedding.envelope import Retention
 from ...runtime.embedding.node import DEFAULT_RETENTION, Node
 from ...runtime.embedding.protocols import AnyMachine
 from ...runtime.embedding.settings import NodeSettings

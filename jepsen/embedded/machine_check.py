@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, TypeVar, overload
 
 from ...base.errors import ConfigurationError
-from ...runtime.embedding.admission import check_methods
+from ...runtime.embedding.applying.envelope import Envelope, encode_envelope, encode_version
+from ...runtime.embedding.applying.program import Program
 from ...runtime.embedding.codec import Codec, checked, codecs_of
-from ...runtime.embedding.envelope import Envelope, encode_envelope, encode_version
-from ...runtime.embedding.program import Program
+from ...runtime.embedding.hosts.memory.reuse import check_methods
 from ...runtime.embedding.protocols import ContextMachine, DiskStateMachine, StateMachine
 from .checking import in_memory, on_disk
 from .checking.script import Script, Trace

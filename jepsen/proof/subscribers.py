@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from ...base.errors import FencepostError, NotFound
 from ...base.units import SECOND
 from ...runtime.connection import LocalConnection
-from ...runtime.embedding.following import follow
-from ...runtime.embedding.watch import Watch
+from ...runtime.embedding.calls.following import follow
+from ...runtime.embedding.calls.wakeups import Watch
 from ..invariants.property import PropertyViolated
 from ..sim.application import Application
 from ..sim.node import SimNode

@@ -8,9 +8,9 @@ from itertools import chain
 from typing import Any
 
 from ...raft.core.entry import Entry
+from ...runtime.embedding.applying.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
 from ...runtime.embedding.codec import MsgpackCodec
-from ...runtime.embedding.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
-from ...runtime.embedding.machine import EmbeddedMachine
+from ...runtime.embedding.hosts.memory.state import EmbeddedMachine
 from ...runtime.embedding.protocols import ApplyContext
 from .enqueuing import enqueue_steps
 from .registers import Registers

@@ -11,7 +11,7 @@ from ...base.errors import ProposalRejected
 from ...base.token import FencingToken
 from ...outbox.resource import Attempt, AttemptOutcome
 from ...outbox.state.on_end import MACHINE
-from ...runtime.embedding.endings import MachineResource
+from ...runtime.embedding.applying.endings import MachineResource
 from ...runtime.embedding.protocols import ApplyContext
 from ...runtime.sources.enqueue import enqueue, enqueue_cancel
 from .resource import ResourceSpec

@@ -17,7 +17,7 @@ from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
 from ...runtime.assembly import WiredNode
-from ...runtime.embedding.endings import FOR_EVER
+from ...runtime.embedding.applying.endings import FOR_EVER
 from ...runtime.ports import Ports, Settings
 from ...runtime.sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory

@@ -18,7 +18,7 @@ from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import MACHINE, AnyOnEnd, OnEnd, OnEndInLane
 from ...resources.common.on_end import parse_states
 from ...resources.python.generators import check_result
-from ..embedding.enqueuing import add_command
+from ..embedding.applying.enqueuing import add_command
 from ..embedding.protocols import ApplyContext
 from ..sources.drivers import run, run_async
 from ..sources.enqueue import enqueue, enqueue_async

@@ -10,9 +10,9 @@ from ...base.times import Duration
 from ...base.values import equal_but_for_set_order, suggested
 from ...outbox.requests import Wait
 from ...outbox.state.codec import Command
-from ..embedding.loops import on_loop
-from ..embedding.submitting import Submissions
-from ..embedding.timeouts import optional_seconds
+from ..embedding.calls.durations import optional_seconds
+from ..embedding.calls.owner_loop import on_loop
+from ..embedding.calls.submitting import Submissions
 from ..embedding.values import Committed
 from .effects import Effect
 

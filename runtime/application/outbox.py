@@ -24,9 +24,9 @@ from ...outbox.state.record import CommandRecord
 from ...outbox.status import Finding, Health, HealthState, Paused, Severity
 from ...resources.python.generators import check_callable
 from ...transport.client.command import id_text
-from ..embedding.loops import OwnerLoop, on_owner_loop
-from ..embedding.submitting import Submissions
-from ..embedding.timeouts import optional_seconds
+from ..embedding.calls.durations import optional_seconds
+from ..embedding.calls.owner_loop import OwnerLoop, on_owner_loop
+from ..embedding.calls.submitting import Submissions
 from ..operation_ids import new_operation_id
 from ..sources.drivers import Work
 from ..sources.sqlite_unread import check_file

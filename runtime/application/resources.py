@@ -26,8 +26,8 @@ from ...resources.sqlite.effect import SqliteEffect
 from ...resources.sqlite.settings import Settings as SqliteSettings
 from ..config.extensions import Declared, Extensions
 from ..config.settings import NodeConfiguration
-from ..embedding.endings import FOR_EVER, MachineResource
-from ..embedding.submitting import Submissions
+from ..embedding.applying.endings import FOR_EVER, MachineResource
+from ..embedding.calls.submitting import Submissions
 from ..sources.settings import SourceSettings
 from .database.lender import Lender
 from .database.resource import DatabaseResource

@@ -13,7 +13,7 @@ from starlette.types import Receive, Scope, Send
 from ...base.errors import FencepostError, TransportError
 from ..http.app import NodeApp
 from ..http.routes import error_answer
-from .loops import OwnerLoop, on_loop
+from .calls.owner_loop import OwnerLoop, on_loop
 from .running_node import RunningNode
 
 

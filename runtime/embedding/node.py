@@ -28,20 +28,20 @@ from ..application.runtimes import Runtime
 from ..application.single import ADDRESS, SingleNode
 from ..config.extensions import Extensions, Platform, own_thread
 from ..process.starting import Patience
-from .admission import MachineUse, acquire, check_methods, make_initial
+from .applying.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
+from .calls.durations import optional_seconds
+from .calls.following import follow
+from .calls.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
+from .calls.submitting import check_id
 from .codec import Codec, checked, codecs_of, fields_of
-from .disk.driver import DiskDriver
-from .disk.state import DiskState
-from .envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
-from .following import follow
-from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
-from .machine import EmbeddedMachine
+from .hosts.disk.host import DiskDriver
+from .hosts.disk.state import DiskState
+from .hosts.memory.replay_guard import ReplayGuard
+from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
+from .hosts.memory.state import EmbeddedMachine
 from .protocols import AnyMachine, DiskStateMachine
-from .replay_guard import ReplayGuard
 from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
-from .submitting import check_id
-from .timeouts import optional_seconds
 from .values import Applied, Leadership, LogEntry, NodeStatus
 
 C = TypeVar("C")

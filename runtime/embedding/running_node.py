@@ -16,12 +16,12 @@ from ..config.settings import NodeConfiguration
 from ..connection import LocalConnection
 from ..node import Server
 from ..process.starting import Patience
-from .applying import ProposalApplier
-from .awaiting import Awaited
-from .disk.state import DiskState
-from .reading import Reads
-from .submitting import Submissions
-from .watch import Watch
+from .applying.applier import ProposalApplier
+from .calls.enqueued_commands import Awaited
+from .calls.reading import Reads
+from .calls.submitting import Submissions
+from .calls.wakeups import Watch
+from .hosts.disk.state import DiskState
 
 SNAPSHOT_POLL_S = 0.02
 

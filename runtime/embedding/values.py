@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from ...base.token import FencingToken
-from .awaiting import EnqueuedCommand
+from .calls.enqueued_commands import EnqueuedCommand
 
 C_co = TypeVar("C_co", covariant=True)
 R_co = TypeVar("R_co", covariant=True)

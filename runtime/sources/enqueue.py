@@ -16,7 +16,7 @@ from ...base.times import moment_ns
 from ...base.tracing import current_trace
 from ...outbox.state import codec
 from ...transport.client.command import Command, converted
-from ..embedding.enqueuing import add_cancellation, add_command, commands_in
+from ..embedding.applying.enqueuing import add_cancellation, add_command, commands_in
 from ..embedding.protocols import ApplyContext
 from ..operation_ids import new_operation_id
 from .drivers import Database, Steps, run, run_async

@@ -96,9 +96,9 @@ from .runtime.application.outbox import Outbox as Outbox
 from .runtime.application.single import SingleNode as SingleNode
 from .runtime.application.worker.app import Worker as Worker
 from .runtime.config.settings import TlsSettings as TlsSettings
-from .runtime.embedding.awaiting import EnqueuedCommand as EnqueuedCommand
+from .runtime.embedding.calls.enqueued_commands import EnqueuedCommand as EnqueuedCommand
 from .runtime.embedding.codec import Codec as Codec
-from .runtime.embedding.envelope import ProposalRetention as ProposalRetention, Retention as Retention
+from .runtime.embedding.applying.envelope import ProposalRetention as ProposalRetention, Retention as Retention
 from .runtime.embedding.node import Node as Node
 from .runtime.embedding.protocols import (
     ApplyContext as ApplyContext,

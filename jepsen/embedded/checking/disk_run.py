@@ -15,7 +15,7 @@ from queue import SimpleQueue
 from typing import Any, Self, TypeVar
 
 from ....base.errors import ConfigurationError
-from ....runtime.embedding.applying import ProposalApplier, own_bytes
+from ....runtime.embedding.applying.applier import ProposalApplier, own_bytes
 from ..factories import make_machine
 from .flat import Flat, flatten
 from .kills import Image, images_during, write_image

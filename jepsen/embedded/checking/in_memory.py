@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ....raft.core.entry import EntryKind
 from ....raft.node.snapshot_format import decode_snapshot, encode_snapshot
-from ....runtime.embedding.machine import EmbeddedMachine
+from ....runtime.embedding.hosts.memory.state import EmbeddedMachine
 from ..factories import make_machine
 from .flat import Flat, flatten
 from .script import Script, StateMachineFaulty, Trace, digest_of, only

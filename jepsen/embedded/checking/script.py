@@ -11,9 +11,9 @@ from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.machines import CannotApply
-from ....runtime.embedding.applying import ProposalApplier
+from ....runtime.embedding.applying.applier import ProposalApplier
+from ....runtime.embedding.applying.envelope import Status, decode_result, decode_version
 from ....runtime.embedding.codec import Codec, codecs_of
-from ....runtime.embedding.envelope import Status, decode_result, decode_version
 from .flat import Flat, difference, flatten
 
 POINTS_MAX = 32

@@ -14,7 +14,7 @@ from ....base.errors import StateMismatch
 from ....raft.core.entry import Entry
 from ....raft.core.events import Actions, Event, Persist, Role, SnapshotTaken
 from ....raft.core.invariants import Summary
-from ....runtime.embedding.envelope import APPLIED, decode_envelope, decode_result, decode_version
+from ....runtime.embedding.applying.envelope import APPLIED, decode_envelope, decode_result, decode_version
 from ...sim.on_disk.rows import Row
 from ..observed import ObservedNode
 from ..property import Property

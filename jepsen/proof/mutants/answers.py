@@ -10,8 +10,8 @@ from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.service.submissions import ClientService
 from ....outbox.state import earlier_levels, uncertainty
 from ....outbox.state.uncertainty import IncarnationStart
-from ....runtime.embedding import envelope
-from ....runtime.embedding.machine import EmbeddedMachine
+from ....runtime.embedding.applying import envelope
+from ....runtime.embedding.hosts.memory.state import EmbeddedMachine
 from ....transport.client.uncertainty import after_unknown
 from .mutant import mutants_of
 

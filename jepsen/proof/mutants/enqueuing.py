@@ -5,9 +5,9 @@ from __future__ import annotations
 from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.dispatch.follow_ups import FollowUps
 from ....outbox.state import enqueued
-from ....runtime.embedding import endings, snapshot_head
-from ....runtime.embedding.applying import ProposalApplier
-from ....runtime.embedding.disk.state import DiskState
+from ....runtime.embedding.applying import endings, snapshot_head
+from ....runtime.embedding.applying.applier import ProposalApplier
+from ....runtime.embedding.hosts.disk.state import DiskState
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ....raft.core import install_snapshot, snapshot
-from ....runtime.embedding.disk.state import DiskState
-from ....runtime.machine_versions import MachineVersions
+from ....runtime.embedding.hosts.disk.state import DiskState
+from ....runtime.embedding.verdicts.gate import MachineVersions
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")

@@ -58,7 +58,7 @@ SKIPS_LOWER_IDS = _IN_RELAY.format(
 DELETES_BEFORE_COMMIT = _IN_RELAY.format("await self._table.settle(rows, [])")
 
 DISK_FORGETS_IDS = """
-from fencepost.runtime.embedding.disk.state import DiskState
+from fencepost.runtime.embedding.hosts.disk.state import DiskState
 def adopt(self, head, ids, *rest, true=DiskState.adopt):
     return true(self, head, type(ids)(), *rest)
 DiskState.adopt = adopt
@@ -72,7 +72,7 @@ SqliteMachine.restore = lambda self, chunks, index, bookmark: list(chunks)
 """A store on SQLite reads a snapshot, but keeps its old state."""
 
 APPLIES_ENDINGS_TWICE = """
-from fencepost.runtime.embedding.applying import ProposalApplier
+from fencepost.runtime.embedding.applying.applier import ProposalApplier
 def deliver(self, entry, ending, true=ProposalApplier._deliver):
     if entry.index % 100 == 0:
         self._apply(entry, ending)

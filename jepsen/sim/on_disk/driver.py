@@ -16,10 +16,10 @@ from ....base.principal import READ
 from ....base.replies import Reply
 from ....raft.core.entry import Entry
 from ....raft.reports import Consistency, Read
-from ....runtime.embedding.disk.driver import DiskDriver
-from ....runtime.embedding.disk.reads import Answer
-from ....runtime.embedding.disk.state import DiskState
-from ....runtime.embedding.envelope import decode_result
+from ....runtime.embedding.applying.envelope import decode_result
+from ....runtime.embedding.hosts.disk.host import DiskDriver
+from ....runtime.embedding.hosts.disk.reads import Answer
+from ....runtime.embedding.hosts.disk.state import DiskState
 from ..application import FOR_REGISTERS, TEXT, is_delivery
 from ..registers import Register
 from .model import DiskModel

@@ -8,9 +8,9 @@ from typing import Any
 
 from ....base.errors import ProposalRejected
 from ....raft.core.entry import Entry
-from ....runtime.embedding.applying import Executed, ProposalApplier
-from ....runtime.embedding.envelope import Envelope, Status
-from ....runtime.embedding.snapshot_head import DiskHead, Position, read_head, write_head
+from ....runtime.embedding.applying.applier import Executed, ProposalApplier
+from ....runtime.embedding.applying.envelope import Envelope, Status
+from ....runtime.embedding.applying.snapshot_head import DiskHead, Position, read_head, write_head
 from ..application import FOR_REGISTERS, TEXT
 from ..registers import Registers
 from .rows import Row, Rows, decode_rows, encode_rows, enveloped

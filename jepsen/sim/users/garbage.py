@@ -8,7 +8,7 @@ from typing import Any
 from ....base.errors import UnknownEntry
 from ....base.token import FencingToken
 from ....outbox.state.codec import Activation, Cancel, Command, Retention, decode, encode
-from ....runtime.embedding import envelope
+from ....runtime.embedding.applying import envelope
 
 _VALUES: tuple[Any, ...] = (
     None,

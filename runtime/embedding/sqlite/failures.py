@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ....base.errors import StorageCorrupt, StorageError, StorageFull
 from ....storage.failures import disk_failure
-from ..disk.bookmarks import MOVE_AWAY
+from ..hosts.disk.bookmarks import MOVE_AWAY
 
 _CAUSED_BY_STATEMENT = {
     sqlite3.SQLITE_ERROR,

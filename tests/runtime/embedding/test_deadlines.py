@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from fencepost import NoLeader, OutcomeUnknown
-from fencepost.runtime.embedding.deadlines import ENDED_MAX, Deadlines
+from fencepost.runtime.embedding.calls.deadlines import ENDED_MAX, Deadlines
 from fencepost.testing import Cluster, simulate
 
 from .support import Add, Counters

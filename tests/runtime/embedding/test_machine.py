@@ -16,10 +16,9 @@ from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatU
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.machines import CannotApply, PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.runtime.embedding.applying import RESULT_BYTES_MAX
-from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
-from fencepost.runtime.embedding.dedupe import Ids, Remembered
-from fencepost.runtime.embedding.envelope import (
+from fencepost.runtime.embedding.applying.applier import RESULT_BYTES_MAX
+from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
+from fencepost.runtime.embedding.applying.envelope import (
     ApplyResult,
     Envelope,
     Status,
@@ -27,7 +26,8 @@ from fencepost.runtime.embedding.envelope import (
     decode_result,
     encode_envelope,
 )
-from fencepost.runtime.embedding.machine import EmbeddedMachine
+from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
+from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
 
 from .support import Add, Counters
 

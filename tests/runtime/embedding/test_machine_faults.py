@@ -14,10 +14,10 @@ from fencepost import CommandInvalid, FencepostError, Node
 from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.backlog import PIECE_ENTRIES
+from fencepost.runtime.embedding.applying.envelope import Envelope, Retention, Status, encode_envelope
 from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
-from fencepost.runtime.embedding.envelope import Envelope, Retention, Status, encode_envelope
 from fencepost.runtime.embedding.fields import Fields
-from fencepost.runtime.embedding.machine import EmbeddedMachine
+from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
 from fencepost.testing import Cluster, simulate
 from tests.waiting import eventually_async
 
@@ -289,7 +289,7 @@ def test_a_leader_of_an_older_release_gets_the_plain_entry(monkeypatch):
         async with Cluster(3, machine=Counters) as cluster:
             return (await cluster.nodes[await cluster.follower()].propose(Add("a", 1))).result
 
-    monkeypatch.setattr("fencepost.runtime.embedding.applying.unwrap", lambda data: (data, None))
+    monkeypatch.setattr("fencepost.runtime.embedding.applying.applier.unwrap", lambda data: (data, None))
     assert simulate(run()) == 1
 
 

@@ -29,7 +29,7 @@ from fencepost import (
 )
 from fencepost.raft.core.entry import EntryKind
 from fencepost.runtime.config.settings import OutboxConfiguration
-from fencepost.runtime.embedding.dedupe import Ids, Remembered
+from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.settings import configuration_of
 from tests.waiting import eventually_async
 

@@ -127,7 +127,7 @@ async def test_a_release_that_cannot_apply_an_old_command_does_not_cost_the_stat
 
 @pytest.mark.parametrize("limit", ["WATCHED_ENTRIES_MAX", "WATCHED_BYTES_MAX"])
 async def test_the_replay_is_watched_only_up_to_a_limit(run, db, monkeypatch, limit):
-    monkeypatch.setattr(f"fencepost.runtime.embedding.replay_guard.{limit}", 1)
+    monkeypatch.setattr(f"fencepost.runtime.embedding.hosts.memory.replay_guard.{limit}", 1)
     await run(Account(db), 0, 500)
     assert await run(Account(db)) == (1000, "not_initial")
 

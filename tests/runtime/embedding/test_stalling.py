@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from fencepost import CommandInvalid, FencepostError, MachineTooOld, NoLeader, OutcomeUnknown
+from fencepost.runtime.embedding.applying.program import KINDS_BYTES_MAX, Program
 from fencepost.runtime.embedding.codec import MsgpackCodec
-from fencepost.runtime.embedding.program import KINDS_BYTES_MAX, Program
 
 from ...waiting import eventually_async
 from .disk.support import pass_time, simulated

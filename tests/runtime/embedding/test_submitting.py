@@ -19,8 +19,8 @@ from fencepost.base.errors import (
 from fencepost.base.principal import PermissionDenied
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.raft.core.events import Role
+from fencepost.runtime.embedding.calls.submitting import Submissions
 from fencepost.runtime.embedding.codec import MsgpackCodec
-from fencepost.runtime.embedding.submitting import Submissions
 
 
 class LeaderThatIsReplaced:

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost import Node
 from fencepost.base.errors import CommandInvalid, ConfigurationError, MachineTooOld, StateMachineMissing
-from fencepost.runtime.embedding.envelope import encode_version
-from fencepost.runtime.embedding.program import MACHINE_VERSION_MAX
+from fencepost.runtime.embedding.applying.envelope import encode_version
+from fencepost.runtime.embedding.applying.program import MACHINE_VERSION_MAX
 
 from ...waiting import eventually_async
 from .disk.support import simulated

@@ -63,7 +63,7 @@ async def test_subscribers_never_see_a_rejected_command_also_after_a_restart():
 
 @simulated
 async def test_bookmarks_are_deleted_once_a_snapshot_covers_them(monkeypatch):
-    monkeypatch.setattr("fencepost.runtime.embedding.disk.trimming.BOOKMARK_BYTES_MAX", 1000)
+    monkeypatch.setattr("fencepost.runtime.embedding.hosts.disk.trimming.BOOKMARK_BYTES_MAX", 1000)
     async with accounts(1) as cluster:
         await deposit(cluster.nodes["n1"], 200)
         assert len(cluster.files["n1"].written[1]) < 50

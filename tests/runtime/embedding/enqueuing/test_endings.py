@@ -21,8 +21,8 @@ from fencepost import (
 )
 from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
+from fencepost.runtime.embedding.applying.envelope import Delivery, encode_envelope
 from fencepost.runtime.embedding.codec import MsgpackCodec
-from fencepost.runtime.embedding.envelope import Delivery, encode_envelope
 from fencepost.testing import Cluster
 
 from ....waiting import eventually_async

@@ -6,9 +6,9 @@ from fencepost.outbox.state.codec import Enqueued, Place, Redrive, encode
 from fencepost.outbox.state.invariants import violations
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.runtime.embedding.applying.envelope import Delivery, encode_envelope
 from fencepost.runtime.embedding.codec import codecs_of
-from fencepost.runtime.embedding.envelope import Delivery, encode_envelope
-from fencepost.runtime.embedding.machine import EmbeddedMachine
+from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
 
 from ..upgrades import V1
 

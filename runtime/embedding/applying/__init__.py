@@ -1,0 +1,1 @@
+"""What one entry does to the application's machine, wherever that runs."""

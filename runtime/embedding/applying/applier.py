@@ -1,0 +1,313 @@
+"""What machines in memory and on disk share: decoding, deduplicating and applying proposals."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
+
+from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageCorrupt, StorageError
+from ....base.logs import get_logger
+from ....base.units import SECOND
+from ....base.values import encodable
+from ....outbox.service.admission import Demand
+from ....outbox.state.codec import Command, Enqueued, check_command
+from ....raft.core.entry import Entry
+from ....raft.node.apply.machines import CannotApply
+from ..codec import Codec, dropped_fields, fields_of
+from ..protocols import AnyMachine, ApplyContext, Digesting, takes_context
+from .dedupe import DELIVERED, Ids, Remembered
+from .envelope import (
+    APPLIED,
+    REJECTED,
+    ApplyResult,
+    Delivery,
+    Envelope,
+    Status,
+    decode_envelope,
+    decode_version,
+    encode_names,
+    encode_result,
+    unwrap,
+)
+from .feeding import Feeds
+from .program import Program
+
+_LOG = get_logger("fencepost.embedding")
+
+C = TypeVar("C")
+R = TypeVar("R")
+
+Executed = tuple[int, bytes, str]
+"""The :class:`Status` of a command that reached the machine, its encoded result, and an explanation."""
+
+RESULT_BYTES_MAX = 1 << 20
+"""The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
+WARN_EVERY_NS = 60 * SECOND
+"""The least cluster time between two warnings about dropped fields."""
+_IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
+_UPGRADE = "upgrade the program on this node"
+_SKIPPED = "listed in skip_entries"
+_DIGEST = struct.Struct(">BQQQQ")
+_DIGEST_VERSION = 1
+
+
+class ProposalApplier(Generic[C, R]):
+    """Decodes, deduplicates and applies proposals."""
+
+    _disk_errors: tuple[type[Exception], ...] = (StorageError,)
+    _passed_on = _disk_errors
+    """The exceptions from ``apply`` that do not mean that the program fails on the command."""
+
+    def __init__(
+        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
+    ) -> None:
+        self._machine: Any = machine
+        self._takes_context = takes_context(machine)
+        self.commands = commands
+        self.program = Program(machine, commands)
+        self._results = results
+        self.ids = Ids()
+        self.applied = 0
+        """Number of commands applied to the application's machine."""
+        self.version = 1
+        """The cluster's version of the application's machine."""
+        self.enqueued: Sequence[Enqueued] = ()
+        """What the last entry has enqueued."""
+        self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
+        """Takes what an entry has enqueued. It is called on the node's loop, when that applies the entry."""
+        self.feeds = Feeds()
+        self._user_digest: Callable[[], bytes] | None = None
+        if isinstance(machine, Digesting):
+            self._user_digest = machine.state_digest
+        self._skipped = frozenset(skipped)
+        self._warn_at_ns = 0
+        self._has_fields = fields_of(commands) is not None
+        self._tracked_from = 0
+        """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
+        self._unapplied: list[int] = []
+        """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
+
+    @property
+    def commands_applied(self) -> int:
+        return self.applied
+
+    def check_proposal(self, data: bytes) -> bytes:
+        """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
+        data, dispensable = unwrap(data)
+        envelope = decode_envelope(data)
+        if envelope is None or isinstance(envelope, Delivery):
+            raise CommandInvalid("this cluster has a state machine, which only takes commands from Node.propose")
+        if envelope.operation_id:
+            check_command(Command(envelope.operation_id, "-", "-", "", b""))
+            if envelope.retention is None or min(envelope.retention) < 1:
+                raise CommandInvalid("a proposal with an id needs retention limits of at least 1")
+        try:
+            command = self.commands.decode(envelope.command)
+        except Exception as error:  # A custom codec may raise anything.
+            raise CommandInvalid(f"the state machine cannot decode the command: {short_text(error)}") from error
+        if dispensable is None:
+            return data
+        if lost := dropped_fields(self.commands, envelope.command, command).difference(dispensable):
+            raise FieldUnknown(
+                f"another node's version of the program would drop these fields: {', '.join(sorted(lost))[:1000]}",
+                next_step="upgrade every node before you set a new field",
+            )
+        return data
+
+    def demands_of(self, proposals: list[bytes]) -> Sequence[Demand]:
+        """What each of these checked proposals is expected to enqueue. A repeat enqueues nothing."""
+        demands: list[Demand] = []
+        for each in map(decode_envelope, proposals) if self.feeds else ():
+            is_new = each is not None and self.ids.find(each.operation_id) is None
+            demands.append(self.feeds.get(type(self.commands.decode(each.command)), {}) if each and is_new else {})
+        return demands
+
+    def apply(self, entry: Entry) -> bytes:
+        """Return the encoded :class:`ApplyResult`. Raises :class:`CannotApply`, and then leaves the ids unchanged."""
+        self.enqueued = ()
+        if not self._tracked_from:
+            self._tracked_from = entry.index
+        envelope = decode_envelope(entry.data)
+        if type(envelope) is Delivery:
+            return self._deliver(entry, envelope)
+        if envelope is not None and envelope.operation_id and (version := decode_version(entry.data)) is not None:
+            self._raise_version(entry, version)
+            return b""
+        if envelope is None or self._skips(entry):
+            detail = "not proposed by an embedded node" if envelope is None else _SKIPPED
+            _LOG.warning("entry_ignored", index=entry.index, reason=detail)
+            return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
+        operation_id = envelope.operation_id
+        if not operation_id or envelope.retention is None:
+            status, result, detail = self._apply(entry, envelope)
+            return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+        digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
+        known = self.ids.find(operation_id)
+        if known is not None:
+            self._unapplied.append(entry.index)
+            return encode_result(_result_of_repeat(known, digest))
+        if self.ids.is_expired(operation_id):
+            self._unapplied.append(entry.index)
+            detail = f"operation id {operation_id!r} has expired: it may have been applied before"
+            return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
+        status, result, detail = self._apply(entry, envelope)
+        record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
+        self.ids.remember(record, envelope.retention)
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+
+    def _deliver(self, entry: Entry, ending: Delivery) -> bytes:
+        endings, name = self.ids.endings, ending.operation_id
+        status, detail, is_new = int(Status.INVALID), "", False
+        if ending.term != entry.term:
+            status, detail = REJECTED, "its leader was deposed"
+        elif endings.get(name) == DELIVERED:
+            status = APPLIED
+        elif self._skips(entry) or endings.get(name) == ending.position:
+            # The next leader's attempt is skipped too, or it would stop the cluster again. A redrive is tried.
+            endings[name], detail = ending.position, _SKIPPED
+        else:
+            (status, _, detail), is_new = self._apply(entry, ending), True
+            if status != REJECTED:
+                endings[name] = DELIVERED
+        if not is_new:
+            self._unapplied.append(entry.index)
+        for finished in ending.forget:
+            endings.pop(finished, None)
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, b"", detail))
+
+    def _skips(self, entry: Entry) -> bool:
+        return entry.index in self._skipped
+
+    def _raise_version(self, entry: Entry, version: int) -> None:
+        try:
+            self.program.require(version, "the cluster")
+        except MachineTooOld as error:
+            raise CannotApply(f"{error.message}; {_UPGRADE}", entry.index, is_command=False) from error
+        while self.version < version:
+            self._migrate(entry, self.version + 1)
+            self.version += 1
+
+    def _migrate(self, entry: Entry, version: int) -> None:
+        try:
+            if hasattr(self._machine, "migrate"):
+                context = ApplyContext(entry.index, entry.term, entry.time_ns, version)._continuing(self.enqueued)
+                self._machine.migrate(context)
+                self.enqueued = context._close()
+        except self._disk_errors as error:
+            _name_entry(error, f"in the migration to version {version}")
+            raise
+        except Exception as error:
+            what = f"the migration to version {version} failed at entry {entry.index}"
+            remedy = "correct the migration and start the node again; an older program cannot pass this entry"
+            error.add_note(f"{what}; {remedy}")
+            raise CannotApply(f"{what} ({_described(error)}); {remedy}", entry.index, is_command=False) from error
+
+    def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
+        try:
+            command = self.commands.decode(envelope.command)
+            may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
+            if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
+                self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
+                _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
+            if self._takes_context:
+                context = ApplyContext(entry.index, entry.term, entry.time_ns, self.version)
+                result = self._machine.apply(context, command)
+                self.enqueued = context._close()
+            else:
+                result = self._machine.apply(entry.index, entry.term, command)
+        except self._passed_on as error:
+            _name_entry(error, f"at entry {entry.index}")
+            raise
+        except Exception as error:
+            error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
+            reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
+            raise CannotApply(reason, entry.index, is_command=True) from error
+        self.applied += 1
+        names = ""
+        if self.enqueued:
+            self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
+            names = encode_names(self.enqueued)
+        try:
+            data = own_bytes(self._results.encode(result))
+        except Exception as error:  # The command is already applied and cannot be undone.
+            _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
+            return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"
+        if (size := len(data) + len(names)) > RESULT_BYTES_MAX:
+            detail = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
+            return Status.RESULT_LOST, b"", detail
+        return APPLIED, data, names
+
+    def was_applied(self, index: int, envelope: Envelope) -> bool | None:
+        """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
+        if index in self._skipped:
+            return False
+        if isinstance(envelope, Delivery):
+            return self._was_tracked_as_applied(index)
+        if not envelope.operation_id or envelope.retention is None:
+            return True
+        if (tracked := self._was_tracked_as_applied(index)) is not None:
+            return tracked
+        # This node received the entry as part of a snapshot, so only the id records can tell.
+        return self.ids.was_applied(envelope.operation_id, index)
+
+    def _was_tracked_as_applied(self, index: int) -> bool | None:
+        at = bisect_left(self._unapplied, index)
+        return self._unapplied[at : at + 1] != [index] if 0 < self._tracked_from <= index else None
+
+    def log_starts_at(self, index: int) -> None:
+        """Drop the entries of ``_unapplied`` that log compaction has removed."""
+        if self._unapplied and self._unapplied[0] < index:
+            self._tracked_from = index
+            del self._unapplied[: bisect_left(self._unapplied, index)]
+
+    def state_digest(self) -> bytes:
+        """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
+        head = self._own_digest(_DIGEST_VERSION)
+        with self._naming("state_digest"):
+            return head if self._user_digest is None else head + self._user_digest()
+
+    def _own_digest(self, version: int) -> bytes:
+        return _DIGEST.pack(version, self.applied, len(self.ids), self.ids.last_index, self.ids.forgotten_ns)
+
+    @contextmanager
+    def _naming(self, method: str) -> Iterator[None]:
+        """Say which of the application's methods an exception comes from, since it stops the node."""
+        try:
+            yield
+        except Exception as error:
+            # The program is not at fault for a full or failed disk.
+            remedy = "" if isinstance(error, StorageError | OSError) else "; correct the program and start it again"
+            error.add_note(f"in {type(self._machine).__name__}.{method}(){remedy}")
+            raise
+
+
+def _name_entry(error: Exception, where: str) -> None:
+    """What looks like damage may be caused by the entry itself, and then every node stops at it."""
+    if isinstance(error, StorageCorrupt):
+        error.message += f" ({where})"
+        error.args = (error.message,)
+
+
+def own_bytes(given: bytes) -> bytes:
+    """Copy a buffer, which the application may change later. Raises TypeError for anything else, such as text."""
+    return given if type(given) is bytes else bytes(memoryview(given))
+
+
+def short_text(error: object) -> str:
+    """An application's error message, made short and encodable."""
+    return encodable(str(error), 1000)
+
+
+def _described(error: Exception) -> str:
+    return f"{type(error).__name__}: {short_text(error)!r}"
+
+
+def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:
+    if known.digest == digest:
+        return ApplyResult(known.status, known.index, known.term, True, known.result, known.detail)
+    detail = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"
+    return ApplyResult(Status.REUSED, known.index, known.term, False, b"", detail)

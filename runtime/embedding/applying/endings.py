@@ -1,0 +1,172 @@
+"""The application's state machine as a resource, so that ``on_end`` can name it (docs/machine-effects.md).
+
+An ending is then an ordinary follow-up, and executing it means proposing a command of the machine. The resource is
+``fenced``. An entry counts only in the term for which it was made. The machine remembers the follow-up's id together
+with its change, and forgets the id only when a leader has seen that the outbox will never send it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from ....base.errors import FencepostError
+from ....base.levels import MACHINES_LEVEL
+from ....base.token import FencingToken
+from ....outbox.dispatch.policy import RetryPolicy
+from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
+from ....outbox.state.command_state import CommandState
+from ....outbox.state.on_end import MACHINE, is_follow_up_id
+from ....outbox.state.record import TERMINAL
+from ....outbox.state.state import OutboxState
+from ....raft.core.entry import Entry, EntryKind
+from ....raft.node.loop import RaftLoop
+from ....raft.node.waiters.proposals import ProposalSink
+from ....resources.common.adapter import LocalFenceAdapter
+from ....resources.common.outcomes import BEHIND, again, failed, succeeded, unknown, waits
+from ..codec import checked
+from .applier import ProposalApplier, short_text
+from .dedupe import DELIVERED
+from .envelope import Delivery, Status, decode_result, encode_envelope
+
+FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
+"""An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""
+BATCH_LIMIT = 128
+_IF_REFUSED = "correct on_end, or correct apply under a new version of the machine"
+_FORGOTTEN_AT_ONCE = 4 * BATCH_LIMIT
+_NEVER_AGAIN = (CommandState.SUCCEEDED, CommandState.CANCELLED)
+_RESULT = b"null"
+
+_Outcomes = dict[Attempt, AttemptOutcome]
+
+
+@dataclass
+class Deliveries:
+    """Proposes endings on the node's loop. ``admits`` is the check that every proposal has to pass."""
+
+    loop: RaftLoop
+    outbox: OutboxState
+    machine: ProposalApplier[Any, Any]
+    admits: Callable[[bytes], bool]
+    require_level: Callable[[str, int], None]
+
+    def propose(self, term: int, commands: Mapping[Attempt, bytes], done: Callable[[_Outcomes], None]) -> None:
+        sink, entries, forget = _Sink(len(commands), done), {}, self._finished()
+        for attempt, command in commands.items():
+            entry = encode_envelope(
+                Delivery(attempt.operation_id, None, command, term, attempt.index, forget, attempt.effect)
+            )
+            if refusal := self._refusal(term, attempt, entry):
+                sink.end([attempt], refusal)
+            else:
+                entries[attempt], forget = entry, []
+        if entries:
+            self.loop.propose_internal(EntryKind.EMBEDDED, list(entries.values()), sink, list(entries))
+
+    def _finished(self) -> list[str]:
+        names = list(self.machine.ids.endings)  # A machine on disk may be adding to them on its thread.
+        known = ((name, self.outbox.commands.get(name)) for name in names)
+        return [name for name, each in known if each is None or each.state in _NEVER_AGAIN][:_FORGOTTEN_AT_ONCE]
+
+    def _refusal(self, term: int, attempt: Attempt, entry: bytes) -> AttemptOutcome | None:
+        # An earlier attempt's success may have been recorded meanwhile, and the machine may have forgotten the id.
+        command = self.outbox.by_id.get(attempt.operation_id)
+        if command is None or command.state in TERMINAL or not self.loop.leads_in(term):
+            return BEHIND
+        if len(entry) > (limit := self.loop.raft.options.entry_bytes_max):
+            return again(f"the machine's command has {len(entry)} bytes; the limit is {limit} bytes")
+        try:
+            self.require_level("an ending for the state machine", MACHINES_LEVEL)
+            return None if self.admits(entry) else BEHIND
+        except FencepostError as error:
+            return waits(f"{error.message}; {error.next_step}".removesuffix("; "))
+
+
+class _Sink(ProposalSink):
+    def __init__(self, expected: int, done: Callable[[_Outcomes], None]) -> None:
+        self._expected, self._done = expected, done
+        self._outcomes: _Outcomes = {}
+
+    def end(self, keys: Sequence[Attempt], outcome: AttemptOutcome) -> None:
+        self._outcomes |= dict.fromkeys(keys, outcome)
+        if len(self._outcomes) == self._expected:
+            self._done(self._outcomes)
+
+    def applied(self, keys: Sequence[Attempt], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        for key, result in zip(keys, map(decode_result, results), strict=True):
+            if result.status in (Status.APPLIED, Status.RESULT_LOST):
+                self.end([key], succeeded(_RESULT))
+            elif result.status == Status.INVALID:
+                self.end([key], failed(result.detail, final=True))
+            else:
+                self.end([key], again(f"the machine refused it: {result.detail}; {_IF_REFUSED}"))
+
+    def refused(self, keys: Sequence[Attempt], code: str, leader: str) -> None:
+        self.end(keys, BEHIND)
+
+    def lost(self, keys: Sequence[Attempt]) -> None:
+        self.end(keys, BEHIND)
+
+    def unknown(self, keys: Sequence[Attempt]) -> None:
+        self.end(keys, unknown("leadership was lost before its entry committed"))
+
+
+class MachineResource(LocalFenceAdapter):
+    """``to_command`` has a function for each effect, which turns a follow-up's payload into the machine's command."""
+
+    kind = MACHINE
+    guarantee = Guarantee.FENCED
+    batch_limit = BATCH_LIMIT
+    one_per_lane = absence_is_final = True
+    no_modes = ("only the log changes the state machine", "none is needed")
+    deliveries: Deliveries
+    """Set when the node is wired."""
+
+    def __init__(self, to_command: Mapping[str, Callable[[bytes], object]], cluster_id: str) -> None:
+        super().__init__(MACHINE, to_command, cluster_id, concurrency=2)
+        self._to_command = to_command
+
+    async def open(self) -> None:
+        pass
+
+    async def close(self) -> None:
+        pass
+
+    async def query(self, attempt: Attempt) -> Answered:
+        """A leader has applied every entry of an earlier term that will ever commit, so the answer is final."""
+        is_delivered = self.deliveries.machine.ids.endings.get(attempt.operation_id) == DELIVERED
+        return Answered(Found.APPLIED, _RESULT) if is_delivered else Answered(Found.NOT_APPLIED)
+
+    async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
+        return (await self._batch(token, holder, [attempt]))[0]
+
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        made = {each: self._command_for(each) for each in attempts}
+        outcomes = {each: outcome for each, outcome in made.items() if isinstance(outcome, AttemptOutcome)}
+        if commands := {each: command for each, command in made.items() if isinstance(command, bytes)}:
+            outcomes |= await self._deliver(token.term, commands)
+        return [outcomes[each] for each in attempts]
+
+    def _command_for(self, attempt: Attempt) -> bytes | AttemptOutcome:
+        if not is_follow_up_id(attempt.operation_id):
+            return failed("the state machine takes only the endings of commands", final=True)
+        try:
+            return checked(self.deliveries.machine.commands, self._to_command[attempt.effect](attempt.payload), "it")
+        except Exception as error:  # Another version of the program may succeed, so the follow-up is retried.
+            why = error.message if isinstance(error, FencepostError) else repr(error)
+            return again(f"on_end made no command for the machine: {short_text(why)}")
+
+    async def _deliver(self, term: int, commands: Mapping[Attempt, bytes]) -> _Outcomes:
+        here, node = asyncio.get_running_loop(), self.deliveries.loop
+        answer: asyncio.Future[_Outcomes] = here.create_future()
+
+        def done(outcomes: _Outcomes) -> None:
+            with suppress(RuntimeError):  # The loop of the effects has closed.
+                here.call_soon_threadsafe(lambda: None if answer.done() else answer.set_result(outcomes))
+
+        node.event_loop.call_soon_threadsafe(node.guarded(self.deliveries.propose), term, commands, done)
+        return await answer

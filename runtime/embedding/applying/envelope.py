@@ -1,0 +1,193 @@
+"""The encoding of proposals in the log, and of their responses.
+
+An entry is a magic string, a version byte and an :class:`Envelope` in msgpack. A response is a version byte and an
+:class:`ApplyResult` in msgpack.
+
+A leader refuses any other proposal before appending it. Earlier versions did not, so every node ignores such an entry
+when it applies it. That includes an unknown version: a new one needs a new feature level, which stops older nodes
+first.
+
+A node that forwards a proposal may wrap the entry together with the command's dispensable fields; see ``fields.py``.
+The leader checks the fields and appends only the entry. A leader of an earlier release refuses the wrapped form.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import IntEnum
+from typing import NamedTuple
+
+import msgspec
+
+from ....base.errors import ConfigurationError, TransportError
+from ....outbox.state.codec import Enqueued
+from ....outbox.state.enqueued import default_id
+
+FORMAT_VERSION = 1
+_HEAD = b"fpe" + bytes((FORMAT_VERSION,))
+_FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
+_RESULT_HEAD = bytes((FORMAT_VERSION,))
+SNAPSHOT_MAGIC = b"fpm"
+"""How the snapshot of an application's state machine starts, in every format version."""
+
+
+class Retention(NamedTuple):
+    """How long proposal ids are remembered. The oldest expire when any limit is exceeded.
+
+    The limits are stored with each proposal, so all nodes expire the same ids. ``ProposalRetention`` is another name
+    for this class; the retention of outbox commands is in :class:`NodeSettings`.
+    """
+
+    ids: int = 100_000
+    """Maximum number of ids."""
+    result_bytes: int = 64 << 20
+    """Maximum total size of the results that are stored with the ids."""
+    seconds: int = 86_400
+    """Maximum age, in cluster time."""
+
+
+ProposalRetention = Retention
+
+
+def checked_retention(given: Retention) -> Retention:
+    """The limits as the whole numbers that an entry can hold. Raises :class:`ConfigurationError`."""
+    limits = (given.ids, given.result_bytes, given.seconds)
+    if not all(limit >= 1 for limit in limits):
+        raise ConfigurationError(f"every Retention limit must be at least 1, not {limits}")
+    return Retention(*(int(min(limit, sys.maxsize)) for limit in limits))
+
+
+class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True):
+    operation_id: str
+    """Empty if the proposal is not deduplicated."""
+    retention: Retention | None
+    command: bytes
+
+
+class Delivery(Envelope, frozen=True):
+    """A command that a leader has made of an ending (``endings.py``), under the id of its follow-up.
+
+    Leaders refuse it from a client. It needs ``MACHINES_LEVEL``.
+    """
+
+    term: int
+    """The entry counts only if it has this term."""
+    position: int
+    """The follow-up's lane position, which changes when it is redriven."""
+    forget: list[str]
+    """The follow-ups that will never be delivered again."""
+    effect: str = ""
+    """The follow-up's effect."""
+
+
+class Status(IntEnum):
+    APPLIED = 0
+    REUSED = 1
+    """The id belongs to another command."""
+    EXPIRED = 2
+    """The id is too old to be remembered, so the proposal may already have been applied."""
+    INVALID = 3
+    """The entry did not come from ``Node.propose``, or is listed in ``skip_entries``."""
+    RESULT_LOST = 4
+    """The proposal was applied, but its result is unavailable."""
+    REJECTED = 5
+    """A machine on disk rolled the command back."""
+
+
+APPLIED, REJECTED = int(Status.APPLIED), int(Status.REJECTED)
+"""For the code that runs for every command, because looking up and encoding a member of an enum is slow."""
+
+
+class ApplyResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True):
+    """The outcome of applying a proposal."""
+
+    status: int
+    index: int
+    """Log index of the first proposal with this id."""
+    term: int
+    replayed: bool
+    result: bytes
+    detail: str
+    """Why the proposal has no result. If it has one, this names its commands (:func:`encode_names`), or is empty."""
+
+
+_encoder = msgspec.msgpack.Encoder()
+_envelopes = msgspec.msgpack.Decoder(Envelope)
+_deliveries = msgspec.msgpack.Decoder(Delivery)
+_forwarded = msgspec.msgpack.Decoder(tuple[bytes, list[str]])
+_results = msgspec.msgpack.Decoder(ApplyResult)
+
+
+def encode_envelope(envelope: Envelope) -> bytes:
+    return _HEAD + _encoder.encode(envelope)
+
+
+def decode_envelope(data: bytes) -> Envelope | None:
+    """Return None if ``data`` is not an envelope."""
+    if data[:4] != _HEAD:
+        return None
+    try:
+        return _envelopes.decode(memoryview(data)[4:])
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return _deliveries.decode(memoryview(data)[4:])
+        return None
+
+
+_VERSION_HEAD = encode_envelope(Envelope("machine-version", None, bytes(4)))[:-4]
+
+
+def encode_version(version: int) -> bytes:
+    """The entry that raises the version of the application's machine. It needs ``MACHINES_LEVEL``.
+
+    It is an envelope with an id but no retention. Leaders refuse that from a client, also those of earlier releases,
+    and nodes and tools without the machine stop at it as at a command.
+    """
+    return _VERSION_HEAD + version.to_bytes(4)
+
+
+def decode_version(data: bytes) -> int | None:
+    return int.from_bytes(data[-4:]) if len(data) == len(_VERSION_HEAD) + 4 and data.startswith(_VERSION_HEAD) else None
+
+
+def wrap(entry: bytes, dispensable: list[str]) -> bytes:
+    return _FORWARDED_HEAD + _encoder.encode((entry, dispensable))
+
+
+def unwrap(data: bytes) -> tuple[bytes, list[str] | None]:
+    """The entry and its dispensable fields; ``data`` itself and None if it is not wrapped."""
+    if data[:4] == _FORWARDED_HEAD:
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return _forwarded.decode(memoryview(data)[4:])
+    return data, None
+
+
+def encode_names(enqueued: Sequence[Enqueued]) -> str:
+    """The entry's time and then the ids, each on a line. A default id is a tab, and a cancellation is empty."""
+    index, time_ns = enqueued[0].index, enqueued[0].time_ns
+    lines = [str(time_ns)]
+    for each in enqueued:
+        lines.append("" if each.cancels else "\t" if each.id == default_id(index, time_ns, each.number) else each.id)
+    return "\n".join(lines)
+
+
+def decode_names(applied: ApplyResult) -> tuple[int, list[str]]:
+    first, *names = applied.detail.split("\n")
+    time_ns = int(first)
+    return time_ns, [default_id(applied.index, time_ns, at) if name == "\t" else name for at, name in enumerate(names)]
+
+
+def encode_result(applied: ApplyResult) -> bytes:
+    return _RESULT_HEAD + _encoder.encode(applied)
+
+
+def decode_result(data: bytes) -> ApplyResult:
+    """Raises :class:`TransportError` if the responding node has another format or no state machine."""
+    if data[:1] != _RESULT_HEAD:
+        raise TransportError("the node that answered has no compatible embedded state machine")
+    try:
+        return _results.decode(memoryview(data)[1:])
+    except msgspec.DecodeError as error:
+        raise TransportError(f"cannot decode the response: {error}") from error

@@ -1,0 +1,1 @@
+"""The parts behind the methods of ``Node``: proposing, reading, following and waiting."""

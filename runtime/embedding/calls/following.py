@@ -1,0 +1,62 @@
+"""Follows the commands that a node's state machine applies, by reading them back from the log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any, TypeVar
+
+from ....api.log import GetEntries
+from ....base.errors import NotFound
+from ....raft.core.entry import Entry, EntryKind
+from ....raft.node.loop import RaftLoop
+from ...connection import LocalConnection
+from ..applying.applier import ProposalApplier
+from ..applying.envelope import decode_envelope, decode_version
+from ..values import LogEntry
+from .wakeups import Watch
+
+C = TypeVar("C")
+
+LOAD_PAUSE_S = 0.05
+
+
+async def follow(
+    loop: RaftLoop, watch: Watch, connection: LocalConnection, machine: ProposalApplier[C, Any] | None, start: int
+) -> AsyncGenerator[LogEntry[C], None]:
+    """Yield the applied commands from index ``start`` until the node stops. See :meth:`Node.entries`."""
+    applier, at = loop.applier, max(start, 1)
+    while not watch.ended:
+        if applier.loading:  # Until the load ends, the machine cannot tell which entries took effect.
+            await watch.leadership_changed(within_s=LOAD_PAUSE_S)
+            continue
+        page = await connection.ask(GetEntries(after_index=at - 1))
+        if page.first_index > at:
+            raise _compacted(f"the entries before {page.first_index} were compacted, and {at} was requested")
+        for entry in page.entries:
+            if entry.index > applier.last_applied or applier.loading:
+                break
+            at = entry.index + 1
+            if machine is not None and (found := _applied(machine, entry)) is not None:
+                yield found
+        if at > applier.last_applied:
+            await watch.entries_applied()
+        else:
+            await asyncio.sleep(0)  # Reading a page from memory never yields to the event loop, so yield here.
+
+
+def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:
+    envelope = decode_envelope(entry.data) if entry.kind == EntryKind.EMBEDDED else None
+    if envelope is None or decode_version(entry.data) is not None:
+        return None
+    applied = machine.was_applied(entry.index, envelope)
+    if applied is None:
+        raise _compacted(f"entry {entry.index} was compacted into a snapshot, which no longer tells if it took effect")
+    if not applied:
+        return None
+    command = machine.commands.decode(envelope.command)
+    return LogEntry(entry.index, entry.term, entry.time_ns, envelope.operation_id, command)
+
+
+def _compacted(message: str) -> NotFound:
+    return NotFound(message, next_step="get the state with read_with_index(), and follow the entries after its index")

@@ -1,0 +1,93 @@
+"""``Node.read``: has a read confirmed, runs its query, and tries again until its deadline."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ....base.errors import ConfigurationError, NoLeader, NotLeader
+from ....raft.reports import Consistency
+from ..hosts.disk.reads import Answer
+from .deadlines import Deadlines
+
+if TYPE_CHECKING:
+    from ..running_node import RunningNode
+
+T = TypeVar("T")
+
+READ_PAUSE_S = 0.05
+"""Delay before retrying an unconfirmed read, unless the leader changes first."""
+_CONSISTENCIES = {each.value: each for each in Consistency}
+
+
+@dataclass(slots=True)
+class _Try:
+    function: Callable[..., Any]
+    with_index: bool
+    answer: asyncio.Future[Answer]
+    node: RunningNode
+    stale: bool
+    is_confirmed: bool = False
+
+    def run(self) -> None:
+        index, disk = self.node.readable_index(stale=self.stale), self.node.server.disk_machine
+        self.is_confirmed = True
+        if disk is not None:
+            disk.reads.ask(self)
+        elif not self.answer.done():
+            self.answer.set_result((self.function(), index, None))
+
+    def ended(self, _: object, error: BaseException | None) -> None:
+        if error is not None and not self.answer.done():
+            self.answer.set_result((None, 0, error))
+
+
+class Reads:
+    def __init__(self, node: RunningNode, timeout_s: float) -> None:
+        self._node = node
+        self._timeout_s = timeout_s
+        self._loop = asyncio.get_running_loop()
+        self._deadlines = Deadlines(self._loop)
+
+    async def ask(
+        self, query: Callable[..., T], consistency: str, timeout_s: float | None, *, with_index: bool = False
+    ) -> tuple[T, int]:
+        """Return the query's result, and with ``with_index`` the exact index of the state that it saw."""
+        try:
+            level = _CONSISTENCIES[consistency]
+        except (KeyError, TypeError):
+            remedy = "one of: " + ", ".join(Consistency)
+            raise ConfigurationError(f"unknown consistency {consistency!r}", next_step=remedy) from None
+        within_s = self._timeout_s if timeout_s is None else timeout_s
+        deadline, why = self._loop.time() + within_s, "no answer"
+        while True:
+            asked = _Try(query, with_index, self._loop.create_future(), self._node, level is Consistency.STALE)
+            self._node.server.service.reads.read(asked.run, asked.ended, level)
+            key = self._deadlines.add(asked.answer, deadline)
+            try:
+                result, index, error = await asked.answer
+            except TimeoutError:
+                if asked.is_confirmed:
+                    raise NoLeader(
+                        f"a read was confirmed, but its query has not finished within {within_s:g} s",
+                        next_step="make this node's slow queries faster, or raise timeout_s",
+                    ) from None
+                break
+            finally:
+                self._deadlines.remove(key)
+            if error is None:
+                return result, index
+            if not isinstance(error, NotLeader):
+                raise error
+            why = error.message
+            self._node.check()
+            await self._node.watch.leadership_changed(within_s=min(READ_PAUSE_S, deadline - self._loop.time()))
+            if deadline - self._loop.time() < 1e-6:  # A timer may fire early by the resolution of its clock.
+                break
+        stalled = self._node.server.applier.stalled or self._node.server.applier.lagging
+        raise NoLeader(
+            f"no quorum confirmed a read within {within_s:g} s: {stalled or why}",
+            next_step="read on another node" if stalled else 'retry, or use consistency="stale"',
+        )

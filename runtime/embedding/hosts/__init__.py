@@ -1,0 +1,1 @@
+"""Runs the application's machine, in memory or on disk, behind one interface (docs/machines.md)."""

@@ -1,0 +1,75 @@
+"""Lets other threads read a machine on disk, until its own thread needs the machine alone."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+
+from .....base.errors import SnapshotFailed
+from .....base.logs import get_logger
+from ...applying.applier import own_bytes
+
+_LOG = get_logger("fencepost.embedding")
+
+
+class SharedUse:
+    """A lock for many readers or one writer. The node's loop starts no reads while a writer waits."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._readers = 0
+
+    @contextmanager
+    def shared(self) -> Iterator[None]:
+        with self._changed:
+            self._readers += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._readers -= 1
+                self._changed.notify()
+
+    @contextmanager
+    def excluded(self) -> Iterator[None]:
+        with self._changed:
+            self._changed.wait_for(lambda: not self._readers)
+            yield
+
+
+class StateCopy(Iterator[bytes]):
+    """An open snapshot of the application's state. Opening and reading it raise :class:`SnapshotFailed`."""
+
+    def __init__(
+        self,
+        snapshot: Callable[[], AbstractContextManager[Iterable[bytes]]],
+        failed: Callable[[Exception], SnapshotFailed],
+    ) -> None:
+        self._failed = failed
+        self._reading = threading.Lock()
+        try:
+            with ExitStack() as stack:
+                self._chunks: Iterator[bytes] | None = iter(stack.enter_context(snapshot()))
+                self._open = stack.pop_all()
+        except Exception as error:
+            raise failed(error) from error
+
+    def __next__(self) -> bytes:
+        with self._reading:
+            if self._chunks is None:
+                raise SnapshotFailed("the state was replaced or closed while it was copied", next_step="retry")
+            try:
+                return own_bytes(next(self._chunks))
+            except StopIteration:
+                raise
+            except Exception as error:
+                raise self._failed(error) from error
+
+    def close(self) -> None:
+        with self._reading:
+            self._chunks = None
+            try:
+                self._open.close()
+            except Exception:
+                _LOG.exception("snapshot_not_closed")

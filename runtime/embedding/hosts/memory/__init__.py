@@ -1,0 +1,1 @@
+"""Runs a machine in memory, on the node's loop."""

@@ -1,0 +1,126 @@
+"""Adapts an application's state machine in memory to ``raft.ports.Machine``."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, TypeVar
+
+from .....base.errors import SnapshotFailed
+from .....raft.core.entry import Entry
+from .....raft.node.apply.machines import PreparingMachine
+from ...applying.applier import ProposalApplier, own_bytes, short_text
+from ...applying.dedupe import Ids
+from ...applying.snapshot_head import Head, read_head, write_head
+
+C = TypeVar("C")
+R = TypeVar("R")
+
+
+class EmbeddedMachine(ProposalApplier[C, R]):
+    """Applies proposals on the node's loop, and puts the whole state into each snapshot."""
+
+    snapshot_bytes = 0
+    """The size of the application's chunks in the last snapshot that was written or read."""
+    has_snapshot = False
+    """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
+    intercept: Callable[[Entry], bytes] | None = None
+    """Called instead of :meth:`execute`, until a snapshot replaces the state."""
+
+    def apply(self, entry: Entry) -> bytes:
+        result = super().apply(entry) if self.intercept is None else self.intercept(entry)
+        if self.enqueued:
+            self.to_outbox(self.enqueued)
+        return result
+
+    def execute(self, entry: Entry) -> bytes:
+        """Apply an entry, but do not pass what it enqueues to the outbox."""
+        return super().apply(entry)
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
+        head = write_head(self.applied, self.ids, self.version)
+        try:
+            given = self._machine.snapshot()
+        except Exception as error:
+            raise self._snapshot_failed("raised", error) from error
+        chunks: Iterable[bytes] = self._measured(self._as_bytes(given))
+        if isinstance(given, list | tuple) or inspect.isgeneratorfunction(self._machine.snapshot):
+            # Run a generator and copy buffers now. Later, they would show a newer state.
+            chunks = list(chunks)
+        self.has_snapshot = True
+        return chain(head, chunks)
+
+    def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        try:
+            yield from map(own_bytes, chunks)
+        except Exception as error:
+            raise self._snapshot_failed("gave no chunks of bytes:", error) from error
+
+    def _snapshot_failed(self, what: str, error: Exception) -> SnapshotFailed:
+        return SnapshotFailed(
+            f"{type(self._machine).__name__}.snapshot() {what} {type(error).__name__}: {short_text(error)}",
+            next_step="correct the program; until then the log is not compacted, and there are no backups",
+        )
+
+    def _measured(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        size = 0
+        for chunk in chunks:
+            size += len(chunk)
+            self.snapshot_bytes = max(self.snapshot_bytes, size)  # A reader need not ask beyond the last chunk.
+            yield chunk
+        self.snapshot_bytes = size
+
+    def prepare(self, chunks: Iterable[bytes]) -> Prepared:
+        """Decode a snapshot on any thread. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
+        reading = iter(chunks)
+        head, ids = read_head(reading, self.program, on_disk=False)
+        if head is not None and isinstance(self._machine, PreparingMachine):
+            with self._naming("prepare"):
+                return Prepared(head, ids, self._machine.prepare(self._measured(reading)))
+        return Prepared(head, ids, list(self._measured(reading)))
+
+    def adopt(self, prepared: Prepared) -> None:
+        """Replace the state with ``prepared``, and move the old ids into ``prepared``. An exception stops the node."""
+        machine, head = self._machine, prepared.head
+        if head is not None:
+            self.has_snapshot, self.intercept = True, None
+            if isinstance(machine, PreparingMachine):
+                with self._naming("adopt"):
+                    machine.adopt(prepared.state)
+            else:
+                with self._naming("restore"):
+                    machine.restore(prepared.state)
+        self.ids, prepared.ids = prepared.ids, self.ids
+        self.applied, self.version = (0, 1) if head is None else (head.applied, head.version)
+        self._tracked_from, self._unapplied = 0, []
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self.adopt(self.prepare(chunks))
+
+    def restore_application(self, chunks: list[bytes]) -> None:
+        """Replace only the application's state."""
+        if isinstance(self._machine, PreparingMachine):
+            self._machine.adopt(self._machine.prepare(iter(chunks)))
+        else:
+            self._machine.restore(list(chunks))
+
+    def forget_entries(self) -> None:
+        """Return to the ids and the version from before the first entry."""
+        self.adopt(Prepared(None, Ids(), None))
+
+
+@dataclass
+class Prepared:
+    """A decoded snapshot. After ``adopt``, this object holds the replaced ids, so another thread can free them."""
+
+    head: Head | None
+    ids: Ids
+    state: Any
+    """The application's chunks, or what its ``prepare`` returned."""
+
+    def discard(self) -> None:
+        """Free the contents. Call it off the event loop, since there may be many ids."""
+        self.ids, self.state = Ids(), None

@@ -1,0 +1,1 @@
+"""What the log decides about the application's machine (docs/machines.md)."""

@@ -1,0 +1,158 @@
+"""What a node does while it cannot apply entries (``Applier.stalled``).
+
+An entry that fails here may come from a newer program, on which it works. Stopping could then cost the cluster its
+majority, so the node goes on voting and storing entries, and tells the other members. It stops with the application's
+error once its vote no longer helps: a majority has applied the command without it, or the entry fails on every voter.
+
+A stalled node still takes part in elections, because it may have the longest log. As the leader it brings another
+voter's log up to date, and then hands over.
+
+A node that only lags (``Applier.lagging``) reports that too. It hands over only if it was elected with that backlog.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ....api.cluster import TransferLeader
+from ....api.handlers.transfer import TransferCalls
+from ....base.logs import get_logger
+from ....raft.core.events import Role, RoleChange
+from ....raft.core.messages import Stalled
+from ....raft.core.quorum import VoteResult, vote_result
+from ....raft.node.apply.machines import CannotApply
+from ....raft.node.loop import RaftLoop
+from ....raft.node.observers import LoopObserver
+from ....raft.ports import Randomness
+from ...ports import PeerNetwork
+
+_LOG = get_logger("fencepost.node")
+
+REPORT_LIFE_TIMEOUTS = 3
+"""A report counts for this many election timeouts. Without a leader, a node's loop may rest for two."""
+
+
+class StallWatch(LoopObserver):
+    def __init__(self, loop: RaftLoop, network: PeerNetwork, transfers: TransferCalls, randomness: Randomness) -> None:
+        self._loop = loop
+        self._network = network
+        self._transfers = transfers
+        self._randomness = randomness
+        self._logged = ""
+        self._report_at = self._hand_over_at = 0
+        self._last_index_at_start = loop.raft.log.last_index
+        self._heard: dict[str, tuple[Stalled, int, int]] = {}
+        """For each peer: its latest report, when that expires, and the boot of the process that sent it."""
+        self._stopping = False
+        self._appended_by_itself = False
+        """Whether this process put the failing entry into the log, and no member has said that it has applied it."""
+
+    def heard(self, peer: str, report: Stalled) -> None:
+        expires_at = self._loop.now() + REPORT_LIFE_TIMEOUTS * self._loop.raft.options.election_timeout
+        self._heard[peer] = (report, expires_at, self._network.identities.boot_of(peer))
+        self._loop.wake()
+        applier = self._loop.applier
+        if not report.reason:
+            self._appended_by_itself = False
+        elif 0 < report.failed_index <= applier.last_applied and not applier.stalled:
+            self._network.send(peer, report._replace(reason=""))
+
+    def _current(self) -> dict[str, Stalled]:
+        loop, boot_of = self._loop, self._network.identities.boot_of
+        return {
+            peer: report
+            for peer, (report, expires_at, boot) in self._heard.items()
+            if loop.now() < expires_at and boot == boot_of(peer) and peer in loop.raft.configuration.members
+        }
+
+    def reports(self) -> dict[str, Stalled]:
+        """The members that are stalled or lag, including this node."""
+        loop, found = self._loop, {peer: report for peer, report in self._current().items() if report.reason}
+        if reason := loop.applier.stalled or loop.applier.lagging:
+            index = loop.applier.failure.index if loop.applier.failure else 0
+            found[loop.raft.node_id] = Stalled(reason, index, index <= self._last_index_at_start, self._stopping)
+        return found
+
+    def role_changed(self, change: RoleChange) -> None:
+        # A new leader first waits for a round of answers.
+        self._hand_over_at = max(self._hand_over_at, self._loop.now() + self._loop.raft.options.heartbeat_interval)
+
+    def before_turn_ends(self, now: int) -> None:
+        loop = self._loop
+        reason, failure = loop.applier.stalled, loop.applier.failure
+        if reason and reason != self._logged:
+            cause = failure and failure.__cause__
+            _LOG.error("applying_stalled", applied_index=loop.applier.last_applied, reason=reason, exc_info=cause)
+            self._appended_by_itself = failure is not None and 0 < loop.raft.term_start_index < failure.index
+        self._logged = reason
+        if not (reason or loop.applier.lagging):
+            return
+        if failure is not None and failure.is_command and self._majority_has_applied(failure):
+            loop.soon(partial(self._stop, failure))
+        elif failure is not None and not self._stopping and self._fails_on_every_voter(failure):
+            self._stopping, self._report_at = True, now
+            # The other members get a moment to hear of it, and to send their own reports.
+            wait_ns = loop.raft.options.heartbeat_interval if self._peers() else 0
+            loop.event_loop.call_later(wait_ns / 1e9, loop.guarded(self._stop), failure)
+        if now >= self._report_at:
+            self._report_at = now + loop.raft.options.heartbeat_interval
+            own = self.reports()[loop.raft.node_id]
+            for peer in filter(self._network.identities.machine_versions.get, self._peers()):
+                self._network.send(peer, own)
+        cannot_lead = reason or loop.applier.last_applied < loop.raft.term_start_index
+        if loop.raft.role is Role.LEADER and cannot_lead and now >= self._hand_over_at:
+            self._hand_over(now)
+
+    def _peers(self) -> list[str]:
+        return [node for node in self._loop.raft.configuration.members if node != self._loop.raft.node_id]
+
+    def _hand_over(self, now: int) -> None:
+        raft, stalled = self._loop.raft, self.reports()
+        if able := [peer for peer in raft.voting_peers if raft.progress[peer].heard and peer not in stalled]:
+            self._hand_over_at = now + raft.options.election_timeout
+            # Choose by chance, so that a voter that cannot take over is not chosen for ever.
+            target = able[self._randomness.between(0, len(able) - 1)]
+            self._transfers.transfer_leader(TransferLeader(target), lambda body, error: None)
+
+    # -- stopping -----------------------------------------------------------------------------------
+
+    def _connected(self) -> set[str]:
+        return {self._loop.raft.node_id, *(peer for peer, link in self._network.links().items() if link.connected)}
+
+    def _majority_has_applied(self, failure: CannotApply) -> bool:
+        past = {
+            peer for peer, each in self._current().items() if not each.reason and each.failed_index == failure.index
+        }
+        votes = dict.fromkeys(past & self._connected(), True)
+        return bool(votes) and vote_result(self._loop.raft.configuration, votes) is VoteResult.WON
+
+    def _failing(self, failure: CannotApply) -> dict[str, Stalled]:
+        return {node: report for node, report in self.reports().items() if report.failed_index == failure.index}
+
+    def _fails_on_every_voter(self, failure: CannotApply) -> bool:
+        raft, failing, connected = self._loop.raft, self._failing(failure), self._connected()
+        voters = {*raft.configuration.voters, *raft.configuration.outgoing}
+        if self._appended_by_itself:  # Otherwise an absent voter may be a newer leader that is being restarted.
+            voters &= connected
+        # Wait until each voter can be told, or that voter would never learn why the others have gone.
+        told = connected.intersection(failing)
+        return any(report.stopping for report in failing.values()) or (bool(voters) and voters <= told)
+
+    def _stop(self, failure: CannotApply) -> None:
+        self._stopping = self._loop.applier.failure is failure  # A snapshot may have taken the node past the entry.
+        if self._stopping and not self._loop.stopped:
+            error = failure.__cause__ or failure
+            if failure.is_command:
+                error.add_note(self._remedy(failure))
+            self._loop.fail(error)
+
+    def _remedy(self, failure: CannotApply) -> str:
+        """Advise skipping the command only if no other node can have applied it."""
+        raft, failing = self._loop.raft, self._failing(failure)
+        skip = f"correct the program, or start every node with Node(..., skip_entries=[{failure.index}])"
+        members = {*raft.configuration.members, *raft.configuration_at(failure.index)[1].members}
+        if members <= failing.keys() and not any(report.replayed for report in failing.values()):
+            return skip
+        if members == {raft.node_id}:
+            return f"{skip}, which discards the command even if an earlier program applied it"
+        return "correct the program, or deploy the one that proposed the command; it may have been acknowledged"
