@@ -18,15 +18,17 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fencepost import ApplyContext, Node, NodeSettings, Outbox, SqliteMachine
+from fencepost import ApplyContext, FencepostError, Node, NodeSettings, Outbox, SqliteMachine
 from fencepost.runtime.config.cluster_files import client_address
 
 VALUE = b"v" * 200
 KEY = "k" * 16
 SPREAD_KEYS = 100_000
+BAD_KEY, BAD_EVERY = "bad", 100
 PUT = "INSERT INTO store VALUES (?, ?, 1) ON CONFLICT (key) DO UPDATE SET value = excluded.value, puts = puts + 1"
 
 
@@ -55,6 +57,12 @@ def put(db: sqlite3.Connection, context: ApplyContext, command: tuple[str, bytes
     db.execute(PUT, command)
 
 
+def put_or_raise(db: sqlite3.Connection, context: ApplyContext, command: tuple[str, bytes]) -> None:
+    db.execute(PUT, command)
+    if command[0] == BAD_KEY:
+        raise KeyError(BAD_KEY)
+
+
 def get(db: sqlite3.Connection) -> bytes:
     return db.execute("SELECT value FROM store WHERE key = ?", (KEY,)).fetchone()[0]
 
@@ -63,10 +71,9 @@ def count_puts(db: sqlite3.Connection) -> int:
     return int(db.execute("SELECT total(puts) FROM store").fetchone()[0])
 
 
-def store(path: Path, apply: Callable[..., None] = put) -> SqliteMachine[Any, None]:
-    return SqliteMachine(
-        path, schema="CREATE TABLE store (key TEXT PRIMARY KEY, value BLOB, puts INTEGER)", apply=apply
-    )
+def store(path: Path, apply: Callable[..., None] = put, **options: bool) -> SqliteMachine[Any, None]:
+    schema = "CREATE TABLE store (key TEXT PRIMARY KEY, value BLOB, puts INTEGER)"
+    return SqliteMachine(path, schema=schema, apply=apply, **options)
 
 
 def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> NodeSettings:
@@ -75,20 +82,47 @@ def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> No
     )
 
 
-async def serve_fencepost(system: str, settings: NodeSettings) -> None:
-    async def read() -> None:
-        if await node.read(query) != VALUE:
-            raise RuntimeError("a read missed the acknowledged writes")
+async def read(node: Node[Any, Any], query: Callable[..., bytes]) -> None:
+    if await node.read(query) != VALUE:
+        raise RuntimeError("a read missed the acknowledged writes")
 
-    if system == "fencepost":
-        machine = Register()
-        commands, query, written = itertools.repeat(VALUE), lambda: machine.value, lambda: machine.count
-    else:
-        machine = store(Path(f"{settings.data_dir}.db"))
-        keys = [KEY] if system == "sqlite" else [os.urandom(8).hex() for _ in range(SPREAD_KEYS)]
-        commands, query, written = ((key, VALUE) for key in itertools.cycle(keys)), get, count_puts
+
+async def serve_register(settings: NodeSettings) -> None:
+    machine = Register()
     async with Node(settings, machine) as node:
-        await obey(node, written, write=lambda: node.propose(next(commands)), read=read)
+        reading = partial(read, node, lambda: machine.value)
+        await obey(node, lambda: machine.count, write=partial(node.propose, VALUE), read=reading)
+
+
+async def serve_store(variants: list[str], settings: NodeSettings) -> None:
+    """The variants are "spread" keys, "unchecked" outcomes, and "raising" commands. Those do not count as writes."""
+
+    def write() -> Awaitable[object]:
+        return node.propose((next(keys), VALUE))
+
+    async def write_among_bad_commands() -> None:
+        if next(writes) % (BAD_EVERY - 1) == 0:
+            try:
+                await node.propose((BAD_KEY, VALUE))
+            except FencepostError as error:
+                if error.code != "PROPOSAL_ABANDONED":
+                    raise
+            else:
+                raise RuntimeError("a command that raises was acknowledged")
+        await write()
+
+    keys = itertools.cycle([os.urandom(8).hex() for _ in range(SPREAD_KEYS)] if "spread" in variants else [KEY])
+    path, writes, raising = Path(f"{settings.data_dir}.db"), itertools.count(1), "raising" in variants
+    if raising:
+        logging.basicConfig(filename=f"{settings.data_dir}.log")  # The tracebacks are part of the cost.
+    if "unchecked" in variants:
+        node = Node(settings, store(path, compare=False), on_error="stop")
+    else:
+        node = Node(settings, store(path, put_or_raise if raising else put))
+    async with node:
+        await obey(
+            node, count_puts, write=write_among_bad_commands if raising else write, read=partial(read, node, get)
+        )
 
 
 async def serve_effects(way: str, settings: NodeSettings, target: Path) -> None:
@@ -204,10 +238,12 @@ def main() -> None:
     system, name, peers, folder = sys.argv[1:]
     others = json.loads(peers)
     own = others.pop(name)
-    if system in ("fencepost", "sqlite", "sqlite-spread"):
-        asyncio.run(serve_fencepost(system, settings_of(name, own, others, Path(folder))))
+    settings = settings_of(name, own, others, Path(folder))
+    if system == "fencepost":
+        asyncio.run(serve_register(settings))
+    elif system.startswith("sqlite"):
+        asyncio.run(serve_store(system.split("-")[1:], settings))
     elif system.startswith("effect-"):
-        settings = settings_of(name, own, others, Path(folder))
         asyncio.run(serve_effects(system.removeprefix("effect-"), settings, Path(folder, "notes.db")))
     else:
         serve_pysyncobj(name, own, others, Path(folder), batched=system.endswith("batched"))

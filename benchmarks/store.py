@@ -1,6 +1,6 @@
 """Puts and linearizable reads of a key-value store on ``SqliteMachine``, beside etcd.
 
-    python -m benchmarks.store [--rounds 3] [--seconds 2] [--callers 64] [--json FILE]
+    python -m benchmarks.store [--costs] [--rounds 3] [--seconds 2] [--callers 64] [--json FILE]
 
 The method is that of benchmarks.embedded: three processes each, values of 200 bytes, every write synced to the log, and
 a count of the acknowledged puts on every node afterwards. The store is called from inside a node's process, on
@@ -9,6 +9,10 @@ asyncio's own loop, and etcd by h2load over gRPC. Neither deduplicates puts.
 h2load repeats one request, so both systems write and read one key. etcd keeps each revision, whereas the store
 overwrites its row. The rows "spread" therefore also give the store's puts to 100,000 random keys, beside the same
 figure of etcd. Ratios are taken within each round.
+
+With --costs, the store is measured against itself, and etcd is not needed. Its puts with the default settings are
+divided by those with ``compare=False`` and ``on_error="stop"``, which need no votes. Its puts while every hundredth
+command raises are divided by those while none does. A command that raises does not count as a put.
 """
 
 from __future__ import annotations
@@ -22,8 +26,30 @@ from statistics import median
 from typing import Any
 
 from benchmarks import etcd
-from benchmarks.embedded import measure_etcd, measure_library
+from benchmarks.embedded import ROLES, measure_etcd, measure_library
 from benchmarks.rounds import alternate, machine, spread
+
+COSTS = {
+    "comparing, one key": ("sqlite", "sqlite-unchecked"),
+    "comparing, spread": ("sqlite-spread", "sqlite-spread-unchecked"),
+    "1 % raising, one key": ("sqlite-raising", "sqlite"),
+}
+"""Each cost with the system that pays it, and the one that does not."""
+
+
+async def run_costs(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
+    # In this order, the two systems of each pair run one after the other.
+    systems = ("sqlite-raising", "sqlite", "sqlite-unchecked", "sqlite-spread", "sqlite-spread-unchecked")
+    contenders = {system: partial(measure_library, system, ["write"], callers, seconds) for system in systems}
+    samples, rows = await alternate(contenders, rounds), []
+    print(f"{machine()}\nthree nodes each, {callers} callers, puts a second")
+    for cost, pair in COSTS.items():
+        for role in ROLES:
+            paying, free = ([rates["write", role] for rates in samples[system]] for system in pair)
+            ratios = spread([own / other for own, other in zip(paying, free, strict=True)], ".2f")
+            print(f"{cost:<20} on the {role:<8} {median(paying):>9,.0f}   {ratios} x without ({median(free):,.0f})")
+            rows.append({"cost": cost, "role": role, "with": paying, "without": free})
+    return rows
 
 
 async def run(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
@@ -47,15 +73,17 @@ async def run(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--costs", action="store_true", help="measure what comparing and raising commands cost")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--callers", type=int, default=64, help="each has one operation outstanding")
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
-    if etcd.missing():
+    if not arguments.costs and etcd.missing():
         print("Nothing is measured without etcd. To have it:  " + "  &&  ".join(etcd.missing()))
         return
-    rows = asyncio.run(run(arguments.callers, arguments.seconds, arguments.rounds))
+    measure = run_costs if arguments.costs else run
+    rows = asyncio.run(measure(arguments.callers, arguments.seconds, arguments.rounds))
     if arguments.json:
         report = {"machine": machine(), "callers": arguments.callers, "rows": rows}
         arguments.json.write_text(json.dumps(report, indent=2) + "\n")
