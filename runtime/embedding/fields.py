@@ -6,7 +6,7 @@ therefore apply a different command. A field is named by its path, such as ``ite
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
 from typing import Any
@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-_RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
+Record = types.StructType | types.DataclassType | types.TypedDictType | types.NamedTupleType
 _NO_DEFAULT = object()
 
 
@@ -28,12 +28,12 @@ class Fields:
     """The fields of the records, such as dataclasses, that a type holds at any depth."""
 
     def __init__(self, type_: Any) -> None:
-        self._root = types.type_info(type_)
+        self.root = types.type_info(type_)
         self._known: dict[int, dict[object, tuple[types.Type, object]]] = {}
         """For the ``id`` of each record type: each field's type and default, by its key in the encoding."""
-        self._learn(self._root)
+        self._learn(self.root)
         self.exist = bool(self._known)
-        tags = [getattr(each, "tag", None) for each in _alternatives(self._root)]
+        tags = [getattr(each, "tag", None) for each in alternatives(self.root)]
         self.tags = () if None in tags else tuple(map(str, tags))
         """The tags, if the type is a tagged struct or a union of them."""
 
@@ -47,19 +47,16 @@ class Fields:
         return sorted({path for path, _ in uses} - {path for path, use in uses if use is _Use.SET})
 
     def _learn(self, kind: types.Type) -> None:
-        if isinstance(kind, _RECORDS) and id(kind) not in self._known:
-            self._known[id(kind)] = {
-                position if _is_array(kind) else field.encode_name: (field.type, _default_of(field))
-                for position, field in enumerate(kind.fields)
-            }
+        if isinstance(kind, Record) and id(kind) not in self._known:
+            self._known[id(kind)] = {key: (field.type, default_of(field)) for key, field in keyed_fields(kind).items()}
             for field in kind.fields:
                 self._learn(field.type)
-        for inner in _inner_types(kind):
+        for inner in inner_types(kind):
             self._learn(inner)
 
     def _uses(self, data: bytes) -> list[tuple[str, _Use]]:
         try:
-            return list(self._walk(self._root, msgspec.msgpack.decode(data), ""))
+            return list(self._walk(self.root, msgspec.msgpack.decode(data), ""))
         # Without its type, a dict whose keys are records cannot be decoded. Such a command is not checked.
         except (TypeError, msgspec.DecodeError, RecursionError):
             return []
@@ -68,9 +65,9 @@ class Fields:
         """Visit ``value`` as a ``kind``. A member of a union that has another shape or tag yields nothing."""
         if not isinstance(value, dict | list):
             return
-        if isinstance(kind, _RECORDS):
+        if isinstance(kind, Record):
             known = self._known[id(kind)]
-            for key, item in _items_of_record(kind, value).items():
+            for key, item in (items_of_record(kind, value) or {}).items():
                 inner_path = f"{path}.{key}" if path else str(key)
                 if key in known:
                     inner, default = known[key]
@@ -80,7 +77,7 @@ class Fields:
                 else:
                     yield inner_path, _Use.UNKNOWN
         elif isinstance(kind, types.UnionType | types.Metadata):
-            for inner in _inner_types(kind):
+            for inner in inner_types(kind):
                 yield from self._walk(inner, value, path)
         elif isinstance(kind, types.TupleType) and isinstance(value, list):
             for position, (inner, item) in enumerate(zip(kind.item_types, value, strict=False)):
@@ -93,13 +90,13 @@ class Fields:
                 yield from self._walk(kind.item_type, item, f"{path}[]")
 
 
-def _alternatives(kind: types.Type) -> list[types.Type]:
+def alternatives(kind: types.Type) -> list[types.Type]:
     if isinstance(kind, types.UnionType | types.Metadata):
-        return [each for inner in _inner_types(kind) for each in _alternatives(inner)]
+        return [each for inner in inner_types(kind) for each in alternatives(inner)]
     return [kind]
 
 
-def _inner_types(kind: types.Type) -> tuple[types.Type, ...]:
+def inner_types(kind: types.Type) -> tuple[types.Type, ...]:
     match kind:
         case types.UnionType(types=inner) | types.TupleType(item_types=inner):
             return inner
@@ -108,25 +105,61 @@ def _inner_types(kind: types.Type) -> tuple[types.Type, ...]:
     return ()
 
 
-def _is_array(record: types.Type) -> bool:
+def is_array(record: types.Type) -> bool:
     return isinstance(record, types.NamedTupleType) or getattr(record, "array_like", False)
 
 
-def _items_of_record(kind: types.Type, value: dict[Any, Any] | list[Any]) -> dict[Any, Any]:
-    """The fields of ``value`` by name or position, without the tag. Empty if ``value`` is not of this kind."""
+def items_of_record(kind: types.Type, value: object) -> dict[Any, Any] | None:
+    """The fields of ``value`` by name or position, without the tag. None if ``value`` is not of this kind."""
     tag, tag_field = getattr(kind, "tag", None), getattr(kind, "tag_field", None)
-    if _is_array(kind):
+    if is_array(kind):
         if isinstance(value, list) and (tag is None or value[:1] == [tag]):
             return dict(enumerate(value if tag is None else value[1:]))
     elif isinstance(value, dict) and value.get(tag_field, tag) == tag:
         return value if tag is None else {key: item for key, item in value.items() if key != tag_field}
-    return {}
+    return None
 
 
-def _default_of(field: types.Field) -> object:
+def keyed_fields(record: Record) -> dict[object, types.Field]:
+    """The fields of a record by their keys in the encoding."""
+    return {position if is_array(record) else field.encode_name: field for position, field in enumerate(record.fields)}
+
+
+def default_of(field: types.Field, encode: Callable[[Any], bytes] = msgspec.msgpack.encode) -> object:
     """The field's default as it looks when it is decoded without a type."""
     # Encoding fails if there is no default, and the application's factory may raise anything.
     with suppress(Exception):
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(default))
+        return msgspec.msgpack.decode(encode(default))
     return _NO_DEFAULT
+
+
+def record_of_model(model: Any) -> types.Type:
+    """A Pydantic model as a record with a field for each name that it reads. Any if its own code decides on those."""
+    with suppress(Exception):  # The class may only look like a model.
+        hooks = model.__pydantic_decorators__
+        is_custom = hooks.model_serializers or any(
+            each.info.mode != "after" for each in hooks.model_validators.values()
+        )
+        if not (is_custom or model.__pydantic_root_model__ or model.model_config.get("extra") == "allow"):
+            return types.DataclassType(model, tuple(_fields_of_model(model)))
+    return types.AnyType()
+
+
+def _fields_of_model(model: Any) -> Iterator[types.Field]:
+    defaults = {}
+    with suppress(Exception):  # The model's serialisers may need the required fields.
+        defaults = model.model_construct().model_dump(mode="json", round_trip=True, by_alias=False, warnings=False)
+    for name, field in model.model_fields.items():
+        try:
+            kind = types.type_info(field.annotation)
+        except (TypeError, ValueError, NameError):  # Pydantic has more types than msgspec, such as unions of models.
+            kind = types.AnyType()
+        default, factory = field.default, field.default_factory or msgspec.NODEFAULT
+        if name in defaults and not isinstance(
+            default, set | frozenset
+        ):  # The codec sorts a set, and Pydantic does not.
+            default, factory = defaults[name], msgspec.NODEFAULT
+        keys = (name, field.serialization_alias, *getattr(field.validation_alias, "choices", [field.validation_alias]))
+        for key in sorted({key for key in keys if isinstance(key, str)}):
+            yield types.Field(name, key, kind, field.is_required(), default, factory)
