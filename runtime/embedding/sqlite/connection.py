@@ -18,13 +18,15 @@ from .failures import code_of, is_local, storage_failure
 from .statements import OWN_TRANSACTIONS, checked_verb, inserted_table, refused, split
 
 OWN_PREFIX = "_fencepost"
+ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
+"""How the names of the triggers begin that hash written rows."""
 LOCK_WAIT_S = 5.0
 """How long a statement waits for a lock that another program holds."""
 CHECKED_CHARACTERS_MAX = 1 << 18
 """The total length of the statements that a connection remembers as checked."""
 
 ROW_VERBS = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
-_Run = Callable[[sqlite3.Cursor, str, Any], object]
+Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
 _new_cursor = sqlite3.Connection.cursor
 """Only this method makes a connection forget its dead cursors. Calling their class would leak memory."""
@@ -123,7 +125,7 @@ class Connection(sqlite3.Connection):
     def executescript(self, script: str, /) -> Cursor:
         return self.cursor().executescript(script)
 
-    def run(self, method: _Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
+    def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         if not self.is_lent:
             raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
         cursor.sql = sql
@@ -132,7 +134,7 @@ class Connection(sqlite3.Connection):
             if sql in self._checked or (verb := self._check(sql)) in ROW_VERBS:
                 method(cursor, sql, parameters)
             else:
-                self._run_other(verb, lambda: method(cursor, sql, parameters))
+                self._run_other(verb, sql, lambda: method(cursor, sql, parameters))
         except (sqlite3.Error, OverflowError, UnicodeError, MemoryError) as error:
             self.fail(error, sql)
         return cursor
@@ -145,7 +147,7 @@ class Connection(sqlite3.Connection):
                 self._checked, self._checked_characters = set(), 0
         return verb
 
-    def _run_other(self, verb: str, run: Callable[[], object]) -> None:
+    def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
         """Run a statement that does not read or write rows."""
         run()
 
@@ -178,8 +180,12 @@ class Connection(sqlite3.Connection):
             return isinstance(error, sqlite3.ProgrammingError)  # Only the parameters are missing.
         return True
 
-    def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
-        if self.is_lent and (refusal := self._objection(action, (first or "").lower(), second or "", database)):
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
+    ) -> int:
+        if not self.is_lent or (trigger is not None and trigger.startswith(ROW_TRIGGERS)):
+            return sqlite3.SQLITE_OK
+        if refusal := self._objection(action, (first or "").lower(), second or "", database):
             self.refusal = refusal
             return sqlite3.SQLITE_DENY
         return sqlite3.SQLITE_OK

@@ -12,6 +12,7 @@ from pathlib import Path
 from ....base.fsync import fdatasync
 from .connection import LOCK_WAIT_S, Connection
 from .failures import damaged, in_use, storage_errors
+from .scan import Scanner
 from .writer import Writer
 
 WAL_BYTES = 16 << 20
@@ -23,7 +24,7 @@ _WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
 
 
 class Database:
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, compare: bool = False) -> None:
         self._path = path
         self._idle: list[Connection] = []
         self._view_ended = threading.Event()
@@ -34,8 +35,9 @@ class Database:
             # therefore outlives the connections.
             self._file = os.open(path, os.O_RDONLY)
             stack.callback(os.close, self._file)
-            self.writer = Writer(path, "rw")
+            self.writer = Writer(path, "rw", compare=compare)
             stack.callback(self.writer.dispose)
+            self.scanner = Scanner(self.writer)
             self.writer.own("PRAGMA journal_mode = WAL").fetchall()
             self.writer.own(f"PRAGMA journal_size_limit = {WAL_BYTES}").fetchall()
             self.writer.own("PRAGMA schema_version").fetchall()  # The first read creates the WAL.

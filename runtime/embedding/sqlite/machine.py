@@ -45,7 +45,10 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     A command is rolled back alone, and ``propose`` raises :class:`ProposalRejected`, if ``apply`` raises that error,
     violates a constraint, gives SQLite a value that it cannot take, or uses what cannot be replicated, such as
-    ``COMMIT``, ``random()`` or ``'now'``. ``CURRENT_TIMESTAMP`` is the entry's time. Other exceptions stop the node.
+    ``COMMIT``, ``random()`` or ``'now'``. ``CURRENT_TIMESTAMP`` is the entry's time. Any other exception
+    abandons the command: it is rolled back too, and ``propose`` raises :class:`ProposalAbandoned`.
+
+    With ``compare``, the nodes compare the rows that each command writes, and all rows in the background.
     """
 
     _database: Database
@@ -53,6 +56,8 @@ class SqliteMachine(DiskStateMachine[C, R]):
     # Only SQLite touches the machine's files. An OSError comes from the application, for example from a date that is
     # out of range, and so it happens on every node.
     _disk_errors = (StorageError,)
+    _undoes = True
+    _library = sqlite3.sqlite_version
 
     def __init__(
         self,
@@ -62,6 +67,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         apply: Callable[[sqlite3.Connection, ApplyContext, C], R],
         migrations: Sequence[str | Callable[[sqlite3.Connection, ApplyContext], object]] = (),
         digest: Callable[[sqlite3.Connection], bytes] | None = None,
+        compare: bool = True,
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
         if os.fspath(path) in ("", ":memory:"):
@@ -72,6 +78,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         self._annotated_apply = apply
         self._steps = (schema, *migrations)
         self._digest = digest
+        self._compares = compare
         self._opened = ExitStack()
         self._kept_from = 0
         self.machine_version = len(self._steps)
@@ -96,7 +103,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 if not bookmarks:  # Until the first command, the schema may still be edited.
                     self._create(draft)
                     files.replace(path, draft)
-            self._database, self._kept_from = Database(path), 0
+            self._database, self._kept_from = Database(path, compare=self._compares), 0
             stack.callback(lambda: self._database.close())
             files.sync_directory(path.parent)
             self._opened = stack.pop_all()
@@ -157,6 +164,18 @@ class SqliteMachine(DiskStateMachine[C, R]):
         with storage_errors("writing", self._path):
             db.own(_ADD_VERSION, (context.version, self._fingerprint(context.version)))
 
+    def _written(self) -> int:
+        """A 64-bit hash of the rows that the latest ``apply`` or ``migrate`` wrote, or 0 if there are none."""
+        return self._database.writer.written.hash()
+
+    def _scan(self, table: str, after: bytes) -> tuple[int, tuple[str, bytes] | None]:
+        """A 64-bit hash of one slice, and the arguments for the next. A pass begins with ``("", b"")``."""
+        writer = self._database.writer
+        if writer.failure is not None:
+            raise writer.failure
+        with storage_errors("scanning", self._path):
+            return self._database.scanner.scan(table, after)
+
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
         with storage_errors("writing", self._path):
             _commit(self._database.writer, index, bookmark, keep_from if keep_from != self._kept_from else 0)
@@ -192,7 +211,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 self._database.empty_wal()
                 self._database.close()
                 files.replace(self._path, draft)
-                self._database, self._kept_from = Database(self._path), 0
+                self._database, self._kept_from = Database(self._path, compare=self._compares), 0
                 files.sync_directory(self._path.parent)
 
     def close(self) -> None:
@@ -224,7 +243,7 @@ def _check_function(name: str, function: Callable[..., object], *parameters: str
 
 
 def _check_script(name: str, script: str) -> None:
-    """A migration that fails stops every node, so find what can be found without the state."""
+    """Find at the start what can be found without the state."""
     try:
         for statement in split(script):
             checked_verb(statement)

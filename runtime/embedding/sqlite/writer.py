@@ -6,14 +6,16 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
-from .connection import OWN_PREFIX, ROW_VERBS, Connection
+from .connection import OWN_PREFIX, ROW_TRIGGERS, ROW_VERBS, Connection, Cursor, Run
 from .failures import storage_failure
 from .functions import Functions
 from .statements import checked_verb, refused
+from .written import Written
 
 T = TypeVar("T")
+_execute_many = sqlite3.Cursor.executemany
 
 VARIABLES_MAX = 32766
 """SQLite's default limit for the parameters of a statement. Some builds have a higher one."""
@@ -34,25 +36,31 @@ _HARMLESS_PRAGMAS = {
 }
 _PARENTS = """SELECT k."table", t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
     WHERE t.type = 'table' AND k."table" != t.name COLLATE NOCASE"""
-_UNGUARDED_TABLES = """SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
+_UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
     WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
-    AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master)
+    AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master WHERE name NOT GLOB '{ROW_TRIGGERS}*')
     AND NOT EXISTS (SELECT 1 FROM sqlite_master v WHERE type = 'table' AND NOT rootpage
                     AND t.sql GLOB 'CREATE TABLE [''"]*' AND instr(t.name, v.name || '_') = 1)"""
 """It leaves out virtual tables, and the tables in which SQLite stores them."""
 
 
 class Writer(Connection):
-    def __init__(self, path: Path, mode: str) -> None:
+    def __init__(self, path: Path, mode: str, *, compare: bool = False) -> None:
         super().__init__(path, mode)
         self._functions = Functions(self)
         self._changes_schema = False
         self._children: dict[str, str] = {}
+        self._altered: str | None = None
+        self._mismatch: Exception | None = None
+        self._compares = compare
+        self.written = Written(self)
         try:
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
             for setting in _SETTINGS:
                 self.own(f"PRAGMA {setting}").fetchall()
             self._guard_rowids()
+            if compare:
+                self.written.watch()
         except BaseException:
             self.dispose()
             raise
@@ -70,7 +78,9 @@ class Writer(Connection):
 
     def lend(self, time_ns: int, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function(self, *arguments)`` in the batch, and undo its changes if it raises."""
-        self.begin()
+        self.written.total, self.refusal = 0, None
+        if not self.in_transaction:
+            self.begin()
         self._control("SAVEPOINT command")
         self._functions.time_ns, self.is_lent = time_ns, True
         try:
@@ -78,11 +88,35 @@ class Writer(Connection):
                 return function(self, *arguments)
             finally:
                 self.take_back()
+                if self._mismatch is not None:  # The application may have caught it.
+                    raise self._mismatch
         except BaseException:
+            self.written.total, self._mismatch = 0, None
             self._control("ROLLBACK TO command")
             raise
         finally:
             self._control("RELEASE command")
+
+    def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
+        written = self.written
+        written.kept = written.total
+        if method is _execute_many:
+            parameters = written.keeping(iter(parameters))
+        try:
+            return Connection.run(self, method, cursor, sql, parameters)
+        except BaseException:
+            written.total = written.kept
+            raise
+
+    def fail(self, error: Exception, sql: str) -> NoReturn:
+        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT_VTAB and self.in_transaction:
+            # Every node gets this if the application has not kept a full-text index up to date. The statement may be
+            # half done, so the command must fail. If the cause is damage, this node is the only one where it does.
+            self._mismatch = sqlite3.DatabaseError(
+                "a virtual table does not match its rows; if it is a full-text index, rebuild it in a migration"
+            )
+            raise self._mismatch from error
+        super().fail(error, sql)
 
     def _control(self, sql: str) -> None:
         if self.failure is not None:  # The application may have caught it.
@@ -104,7 +138,7 @@ class Writer(Connection):
             return checked_verb(sql) in ROW_VERBS and (str(error) == "too many SQL variables" or self.compiles(sql))
         return isinstance(error, OverflowError | UnicodeError) or str(error).startswith("Error binding parameter")
 
-    def _run_other(self, verb: str, run: Callable[[], object]) -> None:
+    def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
         if verb == "EXPLAIN":
             raise refused("EXPLAIN in a command", "its result differs between nodes; use it in a query")
         if verb == "DROP":
@@ -112,11 +146,24 @@ class Writer(Connection):
                 self._children = {parent.lower(): child for parent, child in self.own(_PARENTS).fetchall()}
         self._changes_schema = True
         try:
+            if verb == "ALTER" and self._compares:
+                self._unwatch_altered(sql)
             run()
         finally:
             self._changes_schema = False
+            if self._compares and self.in_transaction:
+                with self._unchecked():
+                    self.written.watch(created=verb == "CREATE")
         with self._unchecked():
             self._guard_rowids()
+
+    def _unwatch_altered(self, sql: str) -> None:
+        """The triggers name the table and its columns, and SQLite would not drop a column that they use."""
+        self._altered = None
+        self.compiles(sql)  # The authorizer is told which table it is.
+        self.refusal = None
+        with self._unchecked():
+            self.written.unwatch(self._altered)
 
     @contextmanager
     def _unchecked(self) -> Iterator[None]:
@@ -142,6 +189,8 @@ class Writer(Connection):
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
         if action == sqlite3.SQLITE_DROP_TEMP_TRIGGER:  # A table's guards are dropped with it.
             return None
+        if action == sqlite3.SQLITE_ALTER_TABLE:
+            self._altered = detail
         if name.startswith(OWN_PREFIX) or detail.lower().startswith(OWN_PREFIX):
             return refused(f"a name that starts with {OWN_PREFIX}", "those tables are fencepost's own")
         if action == sqlite3.SQLITE_DROP_TABLE and name in self._children:

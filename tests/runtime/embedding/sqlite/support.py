@@ -38,3 +38,22 @@ def column(machine, sql="SELECT k FROM t"):
 
 def add(key, size=1):
     return f"REPLACE INTO t VALUES ({key}, printf('%.*c', {size}, 'x'))"
+
+
+def script(sql):
+    return lambda db: db.executescript(sql)
+
+
+def written(machine, command):
+    machine.apply(CONTEXT, command)
+    return machine._written()
+
+
+def slices(machine):
+    """Each cursor of a pass, with its hash."""
+    found, cursor = [], ("", b"")
+    while cursor is not None:
+        value, following = machine._scan(*cursor)
+        found.append((cursor, value))
+        cursor = following
+    return found

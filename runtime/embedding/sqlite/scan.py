@@ -1,0 +1,262 @@
+"""Hashes the whole database, a slice at a time. The log stores the hashes and cursors, so they must never change.
+
+SQLite turns a slice into one string. Python gives up the GIL for each value that it fetches, and beside a busy thread
+it would wait milliseconds to get it back each time.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sqlite3
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+from google_crc32c import extend as extend_crc
+from google_crc32c import value as crc32c
+from msgspec import msgpack
+
+from .connection import OWN_PREFIX, Connection
+from .failures import code_of, is_local
+from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
+
+SLICE_ROWS = 2000
+SLICE_VALUES = 8000
+"""A table with many columns has fewer rows in a slice."""
+SLICE_BYTES = 1 << 20
+"""The text and blobs of a slice. A larger row is a slice by itself, and is read in pieces of this size."""
+KEY_BYTES_MAX = 2048
+"""A cursor does not hold a longer key. It counts the rows since the last one that was short enough."""
+
+Cursor = tuple[str, bytes]
+_FIRST = b"\0"
+"""The start of a table. It is not empty, because a table's name can be."""
+_BITS = f"{OWN_PREFIX}_bits"
+_TABLES = f"""SELECT name, sql, {OWNER} AS owner FROM sqlite_master t
+    WHERE type = 'table' AND rootpage AND {NOT_OURS} AND (name NOT GLOB 'sqlite_*' OR name = 'sqlite_sequence')
+    AND (owner IS NULL OR substr(name, length(owner) + 1) IN ('_content', '_rowid'))"""
+"""A full-text index keeps its text in ``_content``, and an R-tree its ids and auxiliary columns in ``_rowid``. The
+tree's coordinates are left out, because versions of SQLite round them differently."""
+_TABLE_FROM = f"{_TABLES} AND name >= ? ORDER BY name LIMIT 1{INTERNAL}"
+_TABLE_AFTER = f"{_TABLES} AND name > ? ORDER BY name LIMIT 1{INTERNAL}"
+_SCHEMA = f"""WITH objects AS (SELECT type, name, tbl_name, rootpage FROM sqlite_master t
+        WHERE {NOT_OURS} AND name NOT GLOB 'sqlite_*' AND (type != 'table' OR {OWNER} IS NULL)),
+    tables AS (SELECT name FROM objects WHERE type = 'table' AND rootpage)
+    SELECT group_concat(line, ';') FROM (
+        SELECT printf('%s %s %s', type, hex(name), hex(lower(tbl_name))) AS line FROM objects
+        UNION ALL SELECT printf('column %s %d %s %d %d', hex(t.name), c.cid, hex(c.name), c.pk, c.hidden)
+            FROM tables t, pragma_table_xinfo(t.name) c
+        UNION ALL SELECT printf('key %s %d %d %d %s', hex(i.name), i."unique", i.partial, c.seqno, hex(c.name))
+            FROM tables t, pragma_index_list(t.name) i, pragma_index_info(i.name) c
+        UNION ALL SELECT printf('version %d %s', version, hex(fingerprint)) FROM {OWN_PREFIX}_versions){INTERNAL}"""
+"""It leaves out SQL text and declared types, which SQLite writes itself for some statements."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Position:
+    """The rows whose key begins with all of ``key`` but its last value, and goes on after that, less ``skip`` rows."""
+
+    key: tuple[tuple[bool, Any], ...] = ()
+    """Each value follows whether it is text, which is held as bytes."""
+    skip: int = 0
+
+
+class Scanner:
+    def __init__(self, db: Connection) -> None:
+        self._db = db
+        self._latest: tuple[object, _Rows] | None = None
+        sqlite3.Connection.create_function(db, _BITS, 1, float.hex)
+
+    def scan(self, name: str, after: bytes) -> tuple[int, Cursor | None]:
+        if not name and not after:
+            lines = self._db.own(_SCHEMA).fetchall()[0][0] or ""
+            return _hash(sorted(lines.split(";"))), self._start_of(_TABLE_FROM, "")
+        rows = self._rows_of(name)
+        if rows is None or (position := rows.position(after)) is None:
+            return _hash([name]), self._start_of(_TABLE_AFTER, name)
+        count, crc, position = rows.read(position)
+        following = self._start_of(_TABLE_AFTER, name) if position is None else (name, rows.cursor(position))
+        return _hash([name, count, crc]), following
+
+    def _start_of(self, query: str, name: str) -> Cursor | None:
+        found = self._db.own(query, (name,)).fetchall()
+        return (found[0][0], _FIRST) if found else None
+
+    def _rows_of(self, name: str) -> _Rows | None:
+        found = self._db.own(_TABLE_FROM, (name,)).fetchall()
+        if not found or found[0][0] != name:
+            return None
+        if self._latest is None or self._latest[0] != found:
+            table = describe(self._db, name)
+            if found[0][2] is not None:
+                table = replace(table, columns=tuple(column for column in table.columns if column != "nodeno"))
+            self._latest = found, _Rows(self._db, table)
+        return self._latest[1]
+
+
+class _Rows:
+    """Reads one table in the order of its key."""
+
+    def __init__(self, db: Connection, table: Table) -> None:
+        self._db, self._table = db, table
+        index = f"INDEXED BY {quoted(table.index)}" if table.index else "NOT INDEXED"
+        self._source = f"main.{quoted(table.name)} t {index}"
+        self._key = [(f"t.{quoted(part.column)}", part) for part in table.key]
+        self._shape = crc32c(msgpack.encode([(part.column, part.collation, part.descends) for _, part in self._key]))
+        values = [f"t.{quoted(column)}" for column in table.values]
+        self._size = _joined([_size_of(value) for value in values], "+")
+        self._text = _joined([_text_of(value) for value in values], "|| ',' ||")
+        self._rows_max = min(SLICE_ROWS, SLICE_VALUES // len(values))
+
+    def cursor(self, position: _Position) -> bytes:
+        return msgpack.encode((self._shape, position.key, position.skip))
+
+    def position(self, cursor: bytes) -> _Position | None:
+        """None if the table has been made again with another key."""
+        if cursor in (_FIRST, b""):
+            return _Position()
+        shape, key, skip = msgpack.decode(cursor)
+        return _Position(tuple(key), skip) if shape == self._shape else None
+
+    def read(self, position: _Position) -> tuple[int, int, _Position | None]:
+        """Returns the number of rows in the slice, their CRC, and where the next slice begins."""
+        while True:
+            if wanted := self._rows_that_fit(position):
+                query = "SELECT count(*), CAST(group_concat(x, ';') AS BLOB) FROM ({})"
+                [(count, text)] = self._select(f"{self._text} AS x", position, wanted, query)
+                crc = crc32c(text or b"")
+            else:
+                wanted, count, crc = 1, 1, self._read_large_row(position)
+            if count == wanted:
+                return count, crc, self._after(position, count)
+            if len(position.key) <= 1:
+                return count, crc, None
+            position = _Position(position.key[:-1])
+            if count:
+                return count, crc, position
+
+    def _select(self, what: str, position: _Position, limit: int, around: str = "{}") -> list[Any]:
+        # One comparison of all columns could not use a key whose columns have different directions.
+        terms = ["1"]
+        for number, ((column, part), (is_text, _)) in enumerate(zip(self._key, position.key, strict=False), 1):
+            operator = "=" if number < len(position.key) else "<" if part.descends else ">"
+            value = "(? || '')" if is_text else "?"
+            terms.append(f"{column} {operator} {value} COLLATE {part.collation}")
+        open_parts = self._key[max(len(position.key) - 1, 0) :]
+        order = ", ".join(f"{column} COLLATE {part.collation}{' DESC' * part.descends}" for column, part in open_parts)
+        query = f"SELECT {what} FROM {self._source} WHERE {_joined(terms, 'AND')} {order and 'ORDER BY'} {order}"
+        parameters = (*(value for _, value in position.key), limit, position.skip)
+        return self._db.own(around.format(f"{query} LIMIT ? OFFSET ?") + INTERNAL, parameters).fetchall()
+
+    def _rows_that_fit(self, position: _Position) -> int:
+        query = f"""SELECT n - 1 FROM (SELECT count(*) OVER w AS n, sum(size) OVER w AS total FROM ({{}})
+            WINDOW w AS (ROWS UNBOUNDED PRECEDING)) WHERE total > {SLICE_BYTES} LIMIT 1"""
+
+        def among(limit: int) -> int | None:
+            try:
+                found = self._select(f"{self._size} AS size", position, limit, query)
+            except sqlite3.DataError as error:
+                if code_of(error) != sqlite3.SQLITE_TOOBIG:
+                    raise
+                return None
+            return found[0][0] if found else limit
+
+        with self._refusing_large_values():
+            if (fitting := among(self._rows_max)) is not None:
+                return fitting
+            if among(1) is None:
+                return 0
+            before = bisect_left(range(1, self._rows_max), True, key=lambda limit: among(limit) is None)
+            return among(before) or 0
+
+    @contextmanager
+    def _refusing_large_values(self) -> Iterator[None]:
+        """SQLite would load a text to measure it. Without rowids, it loads whole rows even to find one."""
+        limit = -1 if self._table.index else 2 * SLICE_BYTES
+        usual = sqlite3.Connection.setlimit(self._db, sqlite3.SQLITE_LIMIT_LENGTH, limit)
+        try:
+            yield
+        finally:
+            sqlite3.Connection.setlimit(self._db, sqlite3.SQLITE_LIMIT_LENGTH, usual)
+
+    def _read_large_row(self, position: _Position) -> int:
+        crc = 0
+        for column in self._table.values:
+            value = f"t.{quoted(column)}"
+            [(kind,)] = self._select(f"typeof({value})", position, 1)
+            if kind in ("text", "blob"):
+                content = 0
+                for piece in self._pieces(column, position):
+                    content = extend_crc(content, piece)
+            else:
+                [(content,)] = self._select(_text_of(value), position, 1)
+            crc = extend_crc(crc, msgpack.encode((kind, content)))
+        return crc
+
+    def _pieces(self, column: str, position: _Position) -> Iterator[bytes]:
+        if (blob := self._open(column, position)) is None:
+            yield self._select(f"CAST(t.{quoted(column)} AS BLOB)", position, 1)[0][0]
+            return
+        with blob:
+            while piece := blob.read(SLICE_BYTES):
+                yield piece
+
+    def _open(self, column: str, position: _Position) -> sqlite3.Blob | None:
+        """SQLite reads a value in pieces only from an ordinary table with rowids, and without generated columns."""
+        if self._table.index or self._table.computes or not self._key:
+            return None
+        [(rowid,)] = self._select(self._key[0][0], position, 1)
+        try:
+            return sqlite3.Connection.blobopen(self._db, self._table.name, column, rowid, readonly=True)
+        except (sqlite3.OperationalError, OverflowError) as error:  # Early releases of Python 3.11 take only 32 bits.
+            if is_local(error):
+                raise
+            return None
+
+    def _after(self, position: _Position, count: int) -> _Position:
+        counted = replace(position, skip=position.skip + count)
+        last = replace(position, skip=counted.skip - 1)
+        key = []
+        for column, _ in self._key:
+            start = f"substr(CAST({column} AS BLOB), 1, {KEY_BYTES_MAX})"
+            what = f"typeof({column}), CASE WHEN typeof({column}) IN ('text', 'blob') THEN {start} ELSE {column} END"
+            [(kind, value)] = self._select(what, last, 1)
+            key.append((kind == "text", b"" if value is None else value))  # A part of an empty blob is NULL.
+        return _Position(tuple(key)) if key and len(msgpack.encode(key)) <= KEY_BYTES_MAX else counted
+
+
+def _hash(values: Sequence[object]) -> int:
+    return int.from_bytes(hashlib.blake2b(msgpack.encode(values), digest_size=8).digest())
+
+
+def _joined(terms: Sequence[str], operator: str) -> str:
+    """SQLite limits the depth of an expression, so this one is a balanced tree."""
+    if len(terms) == 1:
+        return terms[0]
+    half = len(terms) // 2
+    return f"({_joined(terms[:half], operator)} {operator} {_joined(terms[half:], operator)})"
+
+
+def _size_of(value: str) -> str:
+    return (
+        f"CASE typeof({value}) WHEN 'text' THEN length(CAST({value} AS BLOB)) WHEN 'blob' THEN length({value}) "
+        "ELSE 0 END"
+    )
+
+
+def _text_of(value: str) -> str:
+    """Versions of SQLite print a float differently. So it is split into two integers, with arithmetic that is exact."""
+    scale = 2**62
+
+    def parts(number: str) -> str:
+        return f"CAST({number} AS INT) || '.' || CAST(({number} - CAST({number} AS INT)) * {scale} AS INT)"
+
+    return (
+        f"CASE typeof({value}) WHEN 'integer' THEN {value} WHEN 'text' THEN 't' || hex({value}) "
+        f"WHEN 'blob' THEN 'b' || hex({value}) WHEN 'null' THEN 'n' ELSE CASE "
+        f"WHEN abs({value}) * 1024 >= 1 AND abs({value}) < {scale} OR {value} = 0 THEN {parts(value)} "
+        f"WHEN abs({value}) < 1 AND abs({value}) * {scale} * 1024 >= 1 THEN 's' || {parts(f'({value} * {scale})')} "
+        f"ELSE {_BITS}({value}) END END"
+    )

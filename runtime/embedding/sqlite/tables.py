@@ -1,0 +1,63 @@
+"""The tables whose rows replicas compare, described in terms that are the same in every version of SQLite."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from .connection import OWN_PREFIX, Connection
+
+# SQLite does not authorize a cached statement again, so ours have a text that the application will not use.
+INTERNAL = " -- internal"
+_SHADOWS = (
+    "'_content', '_segments', '_segdir', '_docsize', '_stat', '_data', '_idx', '_config', '_node', '_rowid', '_parent'"
+)
+OWNER = f"""(SELECT v.name FROM (SELECT name FROM sqlite_master WHERE type = 'table' AND NOT rootpage LIMIT -1) v
+    WHERE substr(t.name, 1, length(v.name)) = v.name AND substr(t.name, length(v.name) + 1) IN ({_SHADOWS}))"""
+"""The virtual table that SQLite stores in the table ``t``, or NULL."""
+NOT_OURS = f"t.name NOT GLOB '{OWN_PREFIX}*'"
+
+_ROWID_NAMES = ("_rowid_", "rowid", "oid")
+_VIRTUAL_COLUMN = 2
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPart:
+    column: str
+    collation: str = "BINARY"
+    descends: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    name: str
+    columns: tuple[str, ...]
+    """Those that are stored."""
+    key: tuple[KeyPart, ...]
+    """The order in which the rows are stored. It is empty if columns have taken every name of the rowid."""
+    index: str | None = None
+    """The primary key's index, if the table has no rowids."""
+    computes: bool = False
+    """Whether it has generated columns."""
+
+    @property
+    def values(self) -> tuple[str, ...]:
+        """The columns, and before them the rowid if there is one."""
+        return self.columns if self.index else (*(part.column for part in self.key), *self.columns)
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def describe(db: Connection, name: str) -> Table:
+    columns = db.own(f"PRAGMA main.table_xinfo({quoted(name)})").fetchall()
+    stored = tuple(column[1] for column in columns if column[6] != _VIRTUAL_COLUMN)
+    for _, index, _, origin, _ in db.own(f"PRAGMA main.index_list({quoted(name)})").fetchall():
+        parts = db.own(f"PRAGMA main.index_xinfo({quoted(index)})").fetchall() if origin == "pk" else []
+        if parts and parts[-1][1] != -1:  # The index of a table with rowids ends with column -1.
+            key = (KeyPart(part[2], part[4].upper(), bool(part[3])) for part in parts if part[5])
+            return Table(name, stored, tuple(key), index)
+    computes = any(column[6] for column in columns)
+    taken = {column[1].lower() for column in columns}
+    rowids = tuple(KeyPart(rowid) for rowid in _ROWID_NAMES if rowid not in taken)
+    return Table(name, stored, rowids[:1], computes=computes)

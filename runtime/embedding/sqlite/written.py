@@ -1,0 +1,102 @@
+"""A hash of the rows that a command writes. Nodes compare it and the log stores it, so it must never change.
+
+Temporary triggers pass each row to a function, which adds the row's hash to a sum. They are part of the transaction, so
+a rollback takes them back together with the schema that they were made for.
+
+An insert and an update count alike, so that REPLACE can be reworded as an upsert. A deleted row counts by its key, so
+that its values need not be read. Only a scan covers virtual tables, and the rows that FAIL keeps of a failed statement.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from typing import Any
+
+from google_crc32c import value as crc32c
+from msgspec.msgpack import encode
+
+from .connection import OWN_PREFIX, ROW_TRIGGERS, Connection
+from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
+
+VALUE_BYTES_MAX = 4 << 20
+"""A longer text or blob counts only by its length, because passing it to Python would copy it several times."""
+VALUES_PER_CALL = 96
+"""Some builds of SQLite allow a function only 100 arguments."""
+
+_ADD, _FOLD = f"{OWN_PREFIX}_add", f"{OWN_PREFIX}_fold"
+_WATCHED = f"SELECT tbl_name FROM sqlite_temp_master WHERE name GLOB '{ROW_TRIGGERS}*'"
+_UNWATCHED = f"""SELECT name FROM sqlite_master t WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
+    AND {NOT_OURS} AND name NOT IN ({_WATCHED}) AND {OWNER} IS NULL{INTERNAL}"""
+_TRIGGERS_OF = f"""SELECT name FROM sqlite_temp_master
+    WHERE name GLOB '{ROW_TRIGGERS}*' AND (?1 IS NULL OR tbl_name = ?1){INTERNAL}"""
+_WATCHED_SHADOWS = f"SELECT name FROM sqlite_master t WHERE name IN ({_WATCHED}) AND {OWNER} IS NOT NULL{INTERNAL}"
+
+
+class Written:
+    __slots__ = ("_db", "kept", "total")
+
+    def __init__(self, db: Connection) -> None:
+        self._db = db
+        self.total = 0
+        self.kept = 0
+        """The total before the running statement, whose rows SQLite takes back if it fails."""
+        sqlite3.Connection.create_function(db, _ADD, -1, self._add)
+        sqlite3.Connection.create_function(db, _FOLD, -1, lambda *values: crc32c(encode(values)))
+
+    def _add(self, *values: object) -> None:
+        # A CRC is linear, so in a plain sum the changes of two rows could cancel out. Those of cubes do not.
+        seed = crc32c(encode(values)) + 0x9E3779B97F4A7C15
+        self.total += seed * seed * seed
+
+    def hash(self) -> int:
+        return self.total % 0xFFFFFFFFFFFFFFC5  # This is the largest prime of 64 bits.
+
+    def keeping(self, parameters: Iterator[Any]) -> Iterator[Any]:
+        """In ``executemany``, each set of parameters is a statement of its own."""
+        while True:
+            try:
+                item = next(parameters)
+            except StopIteration:
+                return
+            finally:
+                self.kept = self.total
+            yield item
+
+    def watch(self, *, created: bool = False) -> None:
+        """Give each table its triggers. If those that lack them were just ``created``, their rows count as written."""
+        db = self._db
+        for (name,) in db.own(_WATCHED_SHADOWS).fetchall():  # A new virtual table can claim an older table's name.
+            self.unwatch(name)
+        for (name,) in db.own(_UNWATCHED).fetchall():
+            table, target = describe(db, name), f"main.{quoted(name)}"
+            stored = _call(table, 1, "new", table.values)
+            deleted = _call(table, 0, "old", tuple(part.column for part in table.key) or table.columns)
+            for event, call in (("INSERT", stored), ("UPDATE", stored), ("DELETE", deleted)):
+                trigger = f"{ROW_TRIGGERS}{next(db.numbers)}"
+                db.own(f"CREATE TEMP TRIGGER {trigger} AFTER {event} ON {target} BEGIN SELECT {call}; END")
+            if created:
+                db.own(f"SELECT count({stored}) FROM {target} AS new{INTERNAL}").fetchall()
+
+    def unwatch(self, table: str | None) -> None:
+        """Drop the triggers of one table, or of all."""
+        for (trigger,) in self._db.own(_TRIGGERS_OF, (table,)).fetchall():
+            self._db.own(f"DROP TRIGGER temp.{trigger}")
+
+
+def _call(table: Table, kind: int, row: str, columns: tuple[str, ...]) -> str:
+    values = [_argument(f"{row}.{quoted(column)}") for column in columns]
+    if len(values) > VALUES_PER_CALL:
+        starts = range(0, len(values), VALUES_PER_CALL)
+        values = [f"{_FOLD}({', '.join(values[start : start + VALUES_PER_CALL])})" for start in starts]
+    return f"{_ADD}({crc32c(table.name.encode()) * 2 + kind}, {', '.join(values)})"
+
+
+def _argument(value: str) -> str:
+    """Text is passed as a blob, because Python would refuse invalid UTF-8, and stop at a zero byte."""
+    cases = (
+        f"WHEN '{kind}' THEN CASE WHEN {size} > {VALUE_BYTES_MAX} THEN '{kind[0]}' || {size} "
+        f"ELSE CAST('{kind[0]}' || {value} AS BLOB) END"
+        for kind, size in (("text", f"length(CAST({value} AS BLOB))"), ("blob", f"length({value})"))
+    )
+    return f"CASE typeof({value}) {' '.join(cases)} ELSE {value} END"
