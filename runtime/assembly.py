@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from importlib import metadata
-from typing import Any
 
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
@@ -26,7 +25,7 @@ from ..api.handlers.transfer import TransferCalls
 from ..api.router import CallRouter
 from ..api.status import Check, Disk, Peer, RetentionWanted, Timing
 from ..base.errors import NotLeader
-from ..base.levels import MACHINES_LEVEL, SCOPES_LEVEL
+from ..base.levels import SCOPES_LEVEL
 from ..base.logs import get_logger
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
@@ -45,6 +44,7 @@ from ..outbox.state.on_end import MACHINE
 from ..outbox.status import Cause, ResourceStatus
 from ..raft.core.configuration import Configuration
 from ..raft.core.level import KnownLevels
+from ..raft.core.messages import NodeReport, Stalled
 from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.budget import WorkQueue
 from ..raft.node.calls import require_leader
@@ -58,17 +58,17 @@ from ..transport.wire.history import founder_name
 from .drill.allowing import DrillCalls
 from .drill.permits import Drill
 from .drill.sources import guarded
-from .embedding.applying.applier import ProposalApplier
 from .embedding.applying.endings import Deliveries, MachineResource
-from .embedding.hosts.disk.host import DiskDriver
+from .embedding.hosts.interface import Site
+from .embedding.hosts.lag import LagWatch
 from .embedding.hosts.missing import ProposalGuard
-from .embedding.verdicts.gate import MachineVersions, as_versioned
+from .embedding.verdicts.gate import MachineVersions
 from .embedding.verdicts.stalling import StallWatch
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
 from .loading import Loaded, load
-from .machines import applier_of
+from .machines import staging_of
 from .node_watch import NodeWatch
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
@@ -76,6 +76,7 @@ from .sources.agreement.repairs import RepairCalls
 from .sources.agreement.store import CounterpartStore
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
+from .write_policy import Writes
 
 _LOG = get_logger("fencepost")
 
@@ -95,6 +96,7 @@ class WiredNode:
         self.tls_status = ports.tls_status
         self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
+        staging = self.staging = staging_of(ports.machine)
         self._recover(ports, loaded or load(ports, settings))
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
@@ -104,7 +106,6 @@ class WiredNode:
         # Processes that run on copies of one data directory have the same boot count. This random id tells them apart.
         process = directory.entropy(4).hex()
         known_levels = KnownLevels(directory.level)
-        versioned = as_versioned(ports.machine)
         self.identity = LocalNode(
             directory.cluster_id,
             directory.incarnation,
@@ -118,8 +119,8 @@ class WiredNode:
             settings.peer_address,
             history=self.history.history,
             has_machine=ports.machine is not None,
-            machine_version=versioned.program.version if versioned else 0,
-            command_kinds=versioned.program.kinds if versioned else (),
+            machine_version=staging.applier.program.version if staging else 0,
+            command_kinds=staging.applier.program.kinds if staging else (),
         )
         definitions = ports.definitions()
         self.runtime = ports.runtime()
@@ -186,16 +187,16 @@ class WiredNode:
         )
         self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)
+        self._writes = Writes(admits=self._admits, applier=ports.proposals, sources=lambda: self.sources)
         self.service = self._service(ports)
-        guard = ProposalGuard(
-            self.raft, self.handover, self.identity.has_machine, self.transport.identities.has_machine
-        )
-        self.service.admits_proposal = guard.admits
+        has_machine = self.identity.has_machine
+        self._guard = ProposalGuard(self.raft, self.handover, has_machine, self.transport.identities.has_machine)
+        self.versions = MachineVersions(loop, staging, directory, self.transport, self.levels) if staging else None
         self.gate = Gate(loop, self.service, self.router, self.lease_machine)
         loop.observe(self.levels)
         loop.observe(instances)
         loop.observe(self.gate)
-        loop.observe(SnapshotPacer(loop, self.machine, lambda: getattr(ports.machine, "snapshot_bytes", 0)))
+        loop.observe(SnapshotPacer(loop, self.machine, lambda: staging.host.snapshot_bytes if staging else 0))
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
@@ -207,9 +208,9 @@ class WiredNode:
             sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
         )
         loop.observe(self.sources)
-        stalls = StallWatch(loop, self.transport, self.handover, ports.randomness)
+        stalls = StallWatch(loop, staging, self.transport, self.handover, ports.randomness) if staging else None
         nodes = NodeWatch(loop, self.transport, self._queries.own_facts)
-        loop.peer_reported = nodes.heard
+        loop.listen(NodeReport, nodes.heard)
         loop.observe(nodes)
         self.health = HealthMonitor(
             loop,
@@ -220,7 +221,9 @@ class WiredNode:
             cluster_id=directory.cluster_id,
             admission=self.service.admission,
             nodes=nodes,
-            stalled=lambda: {node: report.reason for node, report in sorted(stalls.reports().items())},
+            stalled=lambda: (
+                {node: report.reason for node, report in sorted(stalls.reports().items())} if stalls else {}
+            ),
             stall_after_ns=settings.stall_after_ns,
             amend=self.drill.amend,
         )
@@ -230,29 +233,17 @@ class WiredNode:
         listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
-        self.versions: MachineVersions | None = None
-        if versioned is not None:
-            versions = self.versions = MachineVersions(loop, versioned, directory, self.transport, self.levels)
-            self.service.admits_proposal = lambda data: guard.admits(data) and versions.admits(data)
-        if ports.machine is not None:
-            loop.peer_stalled = stalls.heard
+        if staging and stalls:
+            loop.listen(Stalled, stalls.heard)
             loop.observe(stalls)
-        if applier := applier_of(ports.machine):
-            self._connect_machine(applier)
-        self.disk_machine = ports.machine if isinstance(ports.machine, DiskDriver) else None
-        if self.disk_machine is not None:
-            guard.require_level = lambda: self.levels.require("a state machine on disk", MACHINES_LEVEL)
-            self.disk_machine.start(loop, directory, self.snapshot_store, ports.runner)
+            if staging.keeps_files:
+                loop.observe(LagWatch(loop))
+            staging.start(Site(loop, directory, self.snapshot_store, ports.runner), self.machine.take)
+        if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
+            target.deliveries = Deliveries(loop, self.machine, self._writes.applier, self._admits, self.levels.require)
 
-    def _connect_machine(self, applier: ProposalApplier[Any, Any]) -> None:
-        """Make the outbox's limits apply to proposals, and let endings reach the application's state machine."""
-        service = self.service
-        service.demands_of = applier.demands_of
-        service.admission.demand_of_endings = lambda effect: applier.feeds.get(effect, {})
-        if isinstance(target := self.resources.get(MACHINE), MachineResource):
-            target.deliveries = Deliveries(
-                self.loop, self.machine, applier, service.admits_proposal, self.levels.require
-            )
+    def _admits(self, proposal: bytes) -> bool:
+        return self._guard.admits(proposal) and (self.versions is None or self.versions.admits(proposal))
 
     @property
     def resources(self) -> dict[str, Resource]:
@@ -286,6 +277,7 @@ class WiredNode:
             between=ports.randomness.between,
             now=self.clock.monotonic_ns(),
             snapshot=snapshot,
+            snapshot_is_whole=self.staging is None or self.staging.host.adopted_is_whole,
             previous_index=recovered.previous_index,
             previous_term=recovered.previous_term,
             older=recovered.older,
@@ -371,15 +363,16 @@ class WiredNode:
             leader_address=address,
             require_level=self.levels.require,
             limits=effects.limits,
+            policy=self._writes,
             reads=reads,
             call=self.router.call,
         )
 
     def _halt(self) -> Cause | None:
         """A follower may not know yet that a halt has ended, so it leaves the answer to the leader."""
-        if self.service.may_halt():
+        if self.sources.may_halt():
             raise NotLeader("this node was elected, but has yet to compare its log with the sources")
-        return self.service.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
+        return self.sources.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
 
     def _disconnect(self, why: str) -> None:
         self.peers.follow()

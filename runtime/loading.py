@@ -13,8 +13,7 @@ from ..storage.log.recovery import Recovered, Window
 from ..storage.log.store import FileLogStore
 from ..storage.snapshots.store import FileSnapshotStore, check_log_follows
 from .embedding.hosts.missing import NoApplication
-from .embedding.verdicts.gate import as_versioned
-from .machines import state_machines
+from .machines import staging_of, state_machines
 from .ports import Ports, Settings
 
 _LOG = get_logger("fencepost")
@@ -37,8 +36,8 @@ def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loa
     Closing ``undo`` closes the log again.
     """
     directory, options = ports.directory, settings.options
-    if versioned := as_versioned(ports.machine):
-        versioned.program.require(directory.identity.machine_version, f"the log in {directory.path}")
+    if staging := staging_of(ports.machine):
+        staging.applier.program.require(directory.identity.machine_version, f"the log in {directory.path}")
     snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept)
     snapshot = snapshot_store.newest()
     with ports.while_loading():

@@ -2,29 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ..leases.state.machine import CoordinationMachine
 from ..outbox.state.machine import OutboxMachine
 from ..raft.core.entry import EntryKind
+from ..raft.node.apply.staging import StagingMachine
 from ..raft.ports import Machine
-from .embedding.applying.applier import ProposalApplier
-from .embedding.hosts.disk.host import DiskDriver
+from .embedding.hosts.staging import Staging
 
 
-def applier_of(application: object) -> ProposalApplier[Any, Any] | None:
-    """What applies the commands of an application's state machine, if the node has one."""
-    if isinstance(application, DiskDriver):
-        return application.state
-    return application if isinstance(application, ProposalApplier) else None
+def staging_of(application: object) -> Staging | None:
+    """None unless the node has an application's state machine. Tools and tests may have a plain one in its place."""
+    return application if isinstance(application, Staging) else None
 
 
 def state_machines(
-    outbox: OutboxMachine, application: Machine, leases: CoordinationMachine | None = None
-) -> dict[int, Machine]:
+    outbox: OutboxMachine, application: Machine | StagingMachine, leases: CoordinationMachine | None = None
+) -> dict[int, Machine | StagingMachine]:
     """The machines by the kind of their entries. Snapshots hold them in this order."""
-    if applier := applier_of(application):
-        applier.to_outbox = outbox.take
     return {
         EntryKind.COORDINATION: leases or CoordinationMachine(),
         EntryKind.OUTBOX: outbox,

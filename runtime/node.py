@@ -37,8 +37,8 @@ from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
 from .embedding.hosts.disk.defaults import with_short_log
-from .embedding.hosts.disk.host import DiskDriver
 from .loading import Loaded, load
+from .machines import staging_of
 from .ports import Ports, Settings
 from .process.starting import Patience
 
@@ -103,6 +103,7 @@ class Server(ConfiguredNode):
             configuration_checks=self.reloader.readiness,
             handlers=(self.reloader,),
             machine=extensions.machine,
+            proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,
             while_loading=while_loading,
         )
         self._ports, self.settings, self.directory = ports, settings, directory
@@ -232,7 +233,7 @@ class Server(ConfiguredNode):
             self.export.close,
             self.snapshots.close,
             self.entries.close,
-            *(() if self.disk_machine is None else (self.disk_machine.close,)),
+            *(() if self.staging is None else (self.staging.host.close,)),
         ):
             await close_part(close.__qualname__, close())
         await self._close_resources()
@@ -266,7 +267,7 @@ class Server(ConfiguredNode):
 
 
 def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Settings:
-    if isinstance(extensions.machine, DiskDriver):
+    if (staging := staging_of(extensions.machine)) and staging.keeps_files:
         configuration = with_short_log(configuration)
     election_timeout = configuration.raft.election_timeout_ns
     options = Options(

@@ -18,6 +18,7 @@ from ..raft.core.events import Role
 from ..raft.core.messages import NodeReport
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
+from .peer_reports import PeerReports
 from .ports import PeerNetwork
 
 LOOK_NS = SECOND
@@ -35,8 +36,7 @@ class NodeWatch(LoopObserver):
         self._own_facts = own_facts
         self._look_at = self._repeat_at = 0
         self._sent = b""
-        self._reports: dict[str, tuple[NodeFacts, int]] = {}
-        """Each peer's latest report, and when that expires."""
+        self._reports = PeerReports[NodeFacts](loop, network, REPORT_LIFE_NS)
         self._heard_at: dict[str, int] = {}
         """When each member was last known to be up, or else when this node learned of it."""
         self._began_at: dict[tuple[str, str], int] = {}
@@ -45,7 +45,7 @@ class NodeWatch(LoopObserver):
     def heard(self, peer: str, report: NodeReport) -> None:
         with suppress(msgspec.DecodeError, UnicodeError):  # No report is worth stopping a node for.
             if peer in self._loop.raft.configuration.members:
-                self._reports[peer] = _decode(report.facts), self._loop.now() + REPORT_LIFE_NS
+                self._reports.put(peer, _decode(report.facts))
 
     def before_turn_ends(self, now: int) -> None:
         if now < self._look_at:
@@ -63,8 +63,7 @@ class NodeWatch(LoopObserver):
     def add_to(self, facts: Facts) -> None:
         raft, now = self._loop.raft, self._loop.now()
         self._note_who_is_up(now)
-        self._reports = {peer: each for peer, each in self._reports.items() if peer in self._heard_at and now < each[1]}
-        facts.nodes = [self._own_facts(), *(report for report, _ in self._reports.values())]
+        facts.nodes = [self._own_facts(), *self._reports.current().values()]
         facts.lasted_ns = {key: now - began_at for key, began_at in self._began_at.items()}
         facts.clocks = self._loop.cluster_time.status()
         behind = {

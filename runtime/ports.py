@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol
 
 from ..api.status import Check, ConfigurationStatus, Tls
 from ..base.errors import AcknowledgedLost
@@ -21,6 +21,7 @@ from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
 from ..raft.node.apply.machines import Applier
+from ..raft.node.apply.staging import StagingMachine
 from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import BlockingRunner
 from ..raft.ports import Clock, LogStore, Machine, Randomness, Transport
@@ -32,6 +33,7 @@ from ..transport.peers.identities import PeerIdentities
 from ..transport.peers.link import LinkStatus
 from ..transport.peers.network import Sighting
 from ..transport.wire.handshake import LocalNode
+from .embedding.applying.applier import ProposalApplier
 from .sources.coordinator import Source
 
 
@@ -72,8 +74,10 @@ class Ports:
     """Makes a named thread for blocking work."""
     runtime: Callable[[], EffectsRuntime]
     definitions: Callable[[], Mapping[str, Definition]]
-    machine: Machine | None
+    machine: Machine | StagingMachine | None
     """The application's state machine, if there is one. It may serve admin methods of its own."""
+    proposals: ProposalApplier[Any, Any] | None
+    """The part of that machine that applies proposals."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""

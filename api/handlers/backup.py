@@ -17,7 +17,7 @@ from ...base.replies import Reply
 from ...raft.core.configuration import encode_configuration
 from ...raft.core.entry import Snapshot
 from ...raft.core.snapshot import label_at
-from ...raft.node.apply.machines import Captured
+from ...raft.node.apply.staging import Captured
 from ...raft.node.calls import contained, request_failure
 from ...raft.node.loop import RaftLoop
 from ...raft.node.reads import LocalReads

@@ -46,7 +46,7 @@ def _leader(loop: RaftLoop) -> Check:
 
 def _applied(loop: RaftLoop, keeps_pace: bool) -> Check:
     raft, applied = loop.raft, loop.applier.last_applied
-    if reason := loop.applier.stalled or loop.applier.loading or loop.applier.lagging:
+    if reason := loop.applier.condition.reason:
         return Check(False, reason)
     # Also use the commit index that the leader announced. A follower's own commit index never passes the end of its
     # log, so it does not show how far behind the follower is.

@@ -38,7 +38,7 @@ class Replay:
         self.registers = registers
         self.applier = Applier(state_machines(self.machine, self.registers))
         if isinstance(registers, Application | DiskModel):
-            registers.embedded.to_outbox = self.machine.take
+            registers.to_outbox = self.machine.take
 
     @property
     def commands(self) -> list[tuple[int, str]]:

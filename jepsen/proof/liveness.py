@@ -175,7 +175,7 @@ class Liveness:
                 return f"{name} is a member but is not running"
             if node.applier.last_applied < last or node.raft.log.last_index != last:
                 return f"{name} has applied {node.applier.last_applied} of {last}"
-            if why := node.applier.stalled or node.applier.loading:
+            if why := node.applier.unavailable:
                 return f"at {name}, {why}"
             if node.driver and node.driver.version < self._world.machine_version:
                 return f"the machine of {name} is still at version {node.driver.version}"

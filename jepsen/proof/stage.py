@@ -464,7 +464,7 @@ class Stage:
         self.world.note("healed")
         self._undo_faults()
         for node in self.world.up():
-            if node.driver and node.driver.program.version < self.world.machine_version:
+            if node.driver and node.driver.applier.program.version < self.world.machine_version:
                 self.world.kill(node.name)
         self.supervise()
 

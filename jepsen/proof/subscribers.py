@@ -33,7 +33,7 @@ class _Subscriber:
 
     async def run(self) -> None:
         node = self.node
-        machine = node.driver.state if node.driver else self.application.embedded
+        machine = node.driver.applier if node.driver else self.application.embedded
         watch = Watch(node.loop, node.directory.incarnation, machine)
         node.loop.observe(watch)
         connection = LocalConnection(node.service, node.process.loop)

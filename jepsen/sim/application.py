@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
+from ...outbox.state.codec import Enqueued
 from ...raft.core.entry import Entry
 from ...runtime.embedding.applying.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
 from ...runtime.embedding.codec import MsgpackCodec
@@ -46,6 +47,7 @@ class Application(Registers):
         super().__init__()
         self.journal = Journal()
         self.embedded = EmbeddedMachine(self.journal, TEXT, TEXT)
+        self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
 
     @property
     def commands(self) -> list[tuple[int, str]]:
@@ -61,6 +63,7 @@ class Application(Registers):
         if entry.data.startswith(FOR_REGISTERS):
             return super().apply(entry)
         result = self.embedded.apply(entry)
+        self.to_outbox(self.embedded.enqueued)
         return result if is_delivery(entry) else b""
 
     def state_digest(self) -> bytes:

@@ -100,6 +100,7 @@ class SimNode(WiredNode):
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             definitions=self._definitions,
             machine=self.driver or self.registers,
+            proposals=self.driver.applier if self.driver else getattr(model, "embedded", None),
             sources={SOURCE: Source("sqlite", partial(SimTable, table), table.waited_for, table.keep_ns)}
             if table
             else {},
@@ -118,9 +119,8 @@ class SimNode(WiredNode):
             initial_level=world.level,
         )
         super().__init__(ports, settings)
-        if world.enqueues and isinstance(model, Application):  # The registers hide its real machine from the wiring.
-            model.embedded.to_outbox = self.machine.take
-            self._connect_machine(model.embedded)
+        if isinstance(model, Application):
+            model.to_outbox = self.machine.take
         if world.database:
             relays = SimRuntime(process.loop, process.thread(unwinds=True))
             self.sources._runtime = relays  # type: ignore[assignment]  # In place of a real thread.

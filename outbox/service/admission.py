@@ -79,7 +79,9 @@ Demand = Mapping[Fed, tuple[int, int]]
 class Admission:
     """Enforces the limits on unfinished commands. ``limits(name)`` is None for a resource that is not defined here."""
 
-    def __init__(self, state: OutboxState, limits: Callable[[str], Limits | None]) -> None:
+    def __init__(
+        self, state: OutboxState, limits: Callable[[str], Limits | None], demand_of_endings: Callable[[str], Demand]
+    ) -> None:
         self._state = state
         self.limits = limits
         self._proposed: Counter[_Pool] = Counter()
@@ -96,7 +98,7 @@ class Admission:
         """The number of commands refused since the node started, by resource or :data:`UNDEFINED`."""
         self.refused_ns: dict[str, int] = {}
         """When each of those last refused a caller. A source's rows do not count, because they only wait."""
-        self.demand_of_endings: Callable[[str], Demand] = lambda effect: {}
+        self._demand_of_endings = demand_of_endings
         """What the state machine enqueues when it gets a follow-up of this effect."""
         self._overbooked: set[str] = set()
 
@@ -251,7 +253,7 @@ class Admission:
             if (on_end := self._state.on_end.get(effect)) is None:
                 break
             effect = (on_end.resource, on_end.effect)
-            beyond = self.demand_of_endings(on_end.effect) if on_end.resource == MACHINE else ()
+            beyond = self._demand_of_endings(on_end.effect) if on_end.resource == MACHINE else ()
             for name in (on_end.resource, *(each.resource for each in beyond)):
                 room = self._due_room(name)
                 if room.commands <= 0 or room.payload_bytes <= 0:

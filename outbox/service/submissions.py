@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import itemgetter
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
@@ -47,6 +47,25 @@ _DEAD, _LEADER = CommandState.DEAD, Role.LEADER
 _body = itemgetter(-1)
 
 
+class WritePolicy(Protocol):
+    """What decides, beside the backlog's limits, whether a write may go into the log."""
+
+    def admits(self, proposal: bytes, /) -> bool:
+        """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
+
+    def demands_of(self, proposals: list[bytes]) -> Sequence[Demand]:
+        """What each of these proposals is expected to enqueue; empty if the machine has never enqueued anything."""
+
+    def demand_of_endings(self, effect: str) -> Demand:
+        """What the machine is expected to enqueue for one such ending."""
+
+    def halt(self) -> Cause | None:
+        """Why this log may be given up for another one, which would lose the writes that it acknowledges now."""
+
+    def may_halt(self) -> bool:
+        """Whether that is not known yet. Clients then try again, as they do during an election."""
+
+
 class ClientService(ClientAnswers):
     """Turns client frames into proposals. Its base class turns applied entries into answers."""
 
@@ -59,10 +78,13 @@ class ClientService(ClientAnswers):
         leader_address: Callable[[str], str],
         require_level: Callable[[str, int], None],
         limits: Callable[[str], Limits | None],
+        policy: WritePolicy,
         reads: LocalReads,
         call: Callable[[Connection, int, str, dict[str, Any]], None],
     ) -> None:
-        super().__init__(loop, machine, incarnation, leader_address, Admission(machine, limits))
+        super().__init__(
+            loop, machine, incarnation, leader_address, Admission(machine, limits, policy.demand_of_endings)
+        )
         self._require_level = require_level
         self.reads = reads
         self._call = call
@@ -77,14 +99,7 @@ class ClientService(ClientAnswers):
 
         They add nothing to the log, so new commands may go first.
         """
-        self.admits_proposal: Callable[[bytes], bool] = lambda data: True
-        """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
-        self.demands_of: Callable[[list[bytes]], Sequence[Demand]] = lambda proposals: ()
-        """What each of these proposals is expected to enqueue; empty if the machine has never enqueued anything."""
-        self.halt: Callable[[], Cause | None] = lambda: None
-        """Why this log may be given up for another one, which would lose the writes that it acknowledges now."""
-        self.may_halt: Callable[[], bool] = lambda: False
-        """Whether that is not known yet. Clients then try again, as they do during an election."""
+        self.policy = policy
         self.receipts: WeakKeyDictionary[Connection, Mapping[str, bytes]] = WeakKeyDictionary()
         """For a relay's connection, the receipts of its commands by operation id. No client can send a receipt."""
         self.draining = False
@@ -165,7 +180,7 @@ class ClientService(ClientAnswers):
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
                 self._failed(key, error, committed=record is not None)
-        if keys and (self.draining or level_unknown or self.may_halt()):
+        if keys and (self.draining or level_unknown or self.policy.may_halt()):
             # The whole frame is retried, so that lanes keep their order.
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
@@ -175,7 +190,7 @@ class ClientService(ClientAnswers):
 
     def _admit(self, keys: list[Key], data: list[bytes], commands: list[Command | None], *, rows: bool) -> None:
         if self._loop.raft.role is _LEADER:  # Only the leader checks backlog limits. Other nodes refuse all proposals.
-            if halt := self.halt():
+            if halt := self.policy.halt():
                 refusals = dict.fromkeys(range(len(keys)), f"the cluster has halted: {halt.message}")
             else:
                 refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns(), rows=rows)
@@ -253,7 +268,7 @@ class ClientService(ClientAnswers):
                 try:
                     if check is not None:
                         body = check(body)
-                    admitted = self.admits_proposal(body)
+                    admitted = self.policy.admits(body)
                 except Busy as busy:
                     self.answer_all([(connection, request_id, _UNTIL_DONE)], AnswerStatus.RETRY, "BUSY", busy.message)
                     continue
@@ -265,12 +280,12 @@ class ClientService(ClientAnswers):
                     data.append(body)
                 else:
                     self.refused([(connection, request_id, _UNTIL_DONE)], "NOT_LEADER", "")
-        if keys and (self.draining or self.may_halt()):
+        if keys and (self.draining or self.policy.may_halt()):
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
-        elif keys and self._loop.raft.role is _LEADER and (halt := self.halt()):
+        elif keys and self._loop.raft.role is _LEADER and (halt := self.policy.halt()):
             self.answer_all(keys, AnswerStatus.RETRY, "BUSY", f"the cluster has halted: {halt.message}")
         else:
-            if self._loop.raft.role is _LEADER and any(demands := self.demands_of(data)):
+            if self._loop.raft.role is _LEADER and any(demands := self.policy.demands_of(data)):
                 refusals = self.admission.admit_proposals(keys, demands, self._loop.cluster_time_ns())
                 keys, data = self._without(refusals, keys, data)
                 if not checked:

@@ -163,6 +163,13 @@ class TakeSnapshot(NamedTuple):
     """Whether to replace the newest snapshot even if nothing was applied since."""
 
 
+class StateWanted(NamedTuple):
+    """The application's machine needs a whole snapshot of ``last_index`` or later. 0 says that it needs none."""
+
+    now: int
+    last_index: int
+
+
 class CompactLog(NamedTuple):
     """Compact the log up to ``index``, even if that leaves fewer entries than the options retain.
 
@@ -229,6 +236,7 @@ Event = (
     | SnapshotTaken
     | SnapshotNotTaken
     | TakeSnapshot
+    | StateWanted
     | CompactLog
     | ChunkUnavailable
     | EntriesRead

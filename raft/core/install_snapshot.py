@@ -105,14 +105,18 @@ def chunk_answered(state: RaftState, progress: Progress, message: InstallSnapsho
 def ask_for_state(state: RaftState) -> None:
     """Tell the leader, once for each heartbeat, that this follower has lost its state."""
     is_due = state.now - state.state_asked_at >= state.options.heartbeat_interval
-    if is_due and state.role is Role.FOLLOWER and state.leader and state.snapshot is not None:
+    if is_due and state.role is Role.FOLLOWER and state.leader:
         state.state_asked_at = state.now
-        state.send(state.leader, SnapshotWanted(state.current_term, state.snapshot.last_index))
+        state.send(state.leader, SnapshotWanted(state.current_term, _lowest_of_use(state)))
+
+
+def _lowest_of_use(state: RaftState) -> int:
+    return max(state.state_wanted_from, 0 if state.snapshot is None else state.snapshot.last_index)
 
 
 def _is_needed(state: RaftState, snapshot: Snapshot) -> bool:
-    if state.lacks_state and state.snapshot is not None:
-        return snapshot.last_index >= state.snapshot.last_index
+    if state.lacks_state:
+        return snapshot.last_index >= _lowest_of_use(state)
     return snapshot.last_index > state.commit_index
 
 
@@ -177,8 +181,8 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
         # The log already contains the snapshot's last entry, so keep the log (figure 5.3, step 6).
         state.snapshot, state.snapshot_is_whole = snapshot, True
         state.rebase_configurations(snapshot)
-        if state.lacks_state and snapshot.last_index <= state.apply_reported:
-            state.out.restore, state.lacks_state = snapshot, False
+        if 0 < state.state_wanted_from <= snapshot.last_index <= state.apply_reported:
+            state.out.restore, state.state_wanted_from = snapshot, 0
         if state.role is not Role.LEADER:  # A leader advances its commit index only by counting replicas.
             state.commit_index = max(state.commit_index, snapshot.last_index)
     elif state.role is not Role.LEADER:
@@ -186,7 +190,7 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
             # Give up the election and install the snapshot anyway. It is now the newest on disk, and if this node kept
             # the older one, it might later try to send a snapshot that was deleted.
             state.become_follower(state.current_term, "", "received a snapshot")
-        state.snapshot, state.snapshot_is_whole, state.lacks_state = snapshot, True, False
+        state.snapshot, state.snapshot_is_whole, state.state_wanted_from = snapshot, True, 0
         state.reset_log(snapshot)
         state.commit_index = state.apply_reported = snapshot.last_index
         state.applied_bytes = state.labelled_bytes = 0

@@ -51,6 +51,7 @@ class RaftState:
         between: Callable[[int, int], int],
         now: int,
         snapshot: Snapshot | None = None,
+        snapshot_is_whole: bool = True,
         previous_index: int = 0,
         previous_term: int = 0,
         older: OlderEntries | None = None,
@@ -161,15 +162,15 @@ class RaftState:
         """Whether a snapshot has been requested and is not finished yet."""
         self.snapshot_again_at = 0
         """The earliest time to retry a failed snapshot, monotonic nanoseconds."""
-        self.snapshot_is_whole = True
+        self.snapshot_is_whole = snapshot_is_whole
         """Whether ``snapshot`` holds all state. Otherwise it relies on a machine's own files, and cannot be sent."""
         self.whole_wanted = False
         """Whether a follower waits for a whole snapshot."""
         self.whole_again_at = 0
         """The earliest time to retry a failed whole snapshot, monotonic nanoseconds."""
-        self.lacks_state = False
-        """Whether the files that ``snapshot`` relies on are lost. The node then votes and stores entries as usual, but
-        applies nothing until it has received a whole snapshot.
+        self.state_wanted_from = 0
+        """Above 0 while the application's state is lost or wrong: the lowest index of a snapshot that would help. The
+        node then votes and stores entries as usual, but applies nothing until it has received a whole one.
         """
         self.state_asked_at = 0
         """When this follower last asked for that snapshot, monotonic nanoseconds."""
@@ -232,6 +233,10 @@ class RaftState:
     def needs_recovery_snapshot(self) -> bool:
         """Whether no snapshot covers ``recovery_index`` yet."""
         return self.recovery_index > (0 if self.snapshot is None else self.snapshot.last_index)
+
+    @property
+    def lacks_state(self) -> bool:
+        return self.state_wanted_from > 0
 
     @property
     def is_voter(self) -> bool:

@@ -37,6 +37,7 @@ from .events import (
     SnapshotReceived,
     SnapshotTaken,
     SnapshotUnusable,
+    StateWanted,
     StepDown,
     StorageFailed,
     TakeSnapshot,
@@ -157,6 +158,8 @@ class Raft(RaftState):
                 snapshot.snapshot_not_taken(self)
             case TakeSnapshot():
                 snapshot.ask_for_snapshot(self, again=event.again)
+            case StateWanted():
+                self.state_wanted_from = event.last_index
             case CompactLog():
                 snapshot.compact_on_request(self, event.index)
             case ChunkUnavailable():
@@ -222,7 +225,7 @@ class Raft(RaftState):
         match message:
             case AppendEntries():
                 append_entries.handle_append_entries(self, source, message)
-                if self.lacks_state:
+                if self.state_wanted_from:
                     install_snapshot.ask_for_state(self)
             case AppendEntriesResponse():
                 answers.handle_append_entries_response(self, source, message)

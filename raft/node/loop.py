@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, ParamSpec
+from typing import Any, ParamSpec, TypeVar
 
 from ...base.errors import AcknowledgedLost, FencepostError, StateDiverged
 from ...base.logs import get_logger
@@ -54,6 +54,7 @@ from .waiters.reads import ReadSink
 from .waiters.transfers import TransferSink
 
 _P = ParamSpec("_P")
+_M = TypeVar("_M")
 _LOG = get_logger("fencepost.node")
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
@@ -83,8 +84,7 @@ class RaftLoop:
         self.divergence: DivergenceWatch | None = None
         self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
         """Disconnects a peer, and gives it the error when it reconnects."""
-        self.peer_stalled: Callable[[str, Stalled], None] = lambda peer, report: None
-        self.peer_reported: Callable[[str, NodeReport], None] = lambda peer, report: None
+        self._listeners: dict[type, list[Callable[[str, Any], None]]] = {Stalled: [], NodeReport: []}
         self.outcomes_awaited: Callable[[], bool] = lambda: True
         """Whether any client waits for a command to finish."""
         self.stopped = False
@@ -148,6 +148,10 @@ class RaftLoop:
 
     def observe(self, observer: LoopObserver) -> None:
         self.executor.observers.append(observer)
+
+    def listen(self, kind: type[_M], listener: Callable[[str, _M], None]) -> None:
+        """Pass the peers' messages of this kind, which the core does not handle, to ``listener``."""
+        self._listeners[kind].append(self.guarded(listener))
 
     def start(self) -> None:
         # The log store calls back on its own thread. Switch to the node's loop once per sync, however many entries the
@@ -228,10 +232,9 @@ class RaftLoop:
         if type(message) is StateDigest:
             if self.divergence is not None and not self.stopped:
                 self.divergence.heard(source, message)
-        elif type(message) is Stalled:
-            self.peer_stalled(source, message)
-        elif type(message) is NodeReport:
-            self.peer_reported(source, message)
+        elif type(message) in self._listeners:
+            for listener in () if self.stopped else self._listeners[type(message)]:
+                listener(source, message)
         elif type(message) is ClockQuery or type(message) is ClockReading:
             if not self.stopped:
                 self.cluster_time.receive(source, message)

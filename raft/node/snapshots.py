@@ -28,7 +28,8 @@ from ..core.events import (
 )
 from ..core.messages import Message
 from ..ports import SnapshotStore
-from .apply.machines import Applier, Captured, PreparedState
+from .apply.machines import Applier, PreparedState
+from .apply.staging import Captured
 from .handle import LoopHandle
 from .runner import BlockingRunner, Completion
 
@@ -84,7 +85,7 @@ class SnapshotKeeper:
 
     def take(self, label: Snapshot, whole: bool = False) -> None:
         """Capture the state at ``label.last_index`` now, and write it in the background."""
-        copies_state = whole or self._applier.background is None
+        copies_state = whole or self._applier.staging is None or not self._applier.staging.keeps_files
         if copies_state and self._loop.now() < self._again_at:
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
         else:

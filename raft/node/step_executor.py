@@ -150,7 +150,7 @@ class StepExecutor:
 
     def _restore(self, snapshot: Snapshot) -> None:
         # A node that has lost its state can use a snapshot of the very index at which it stands.
-        if snapshot.last_index < self._applier.last_applied + (0 if self._applier.stalled else 1):
+        if snapshot.last_index < self._applier.last_applied + (0 if self._applier.unavailable else 1):
             raise AssertionError(f"restore to {snapshot.last_index}, and {self._applier.last_applied} is applied")
         _LOG.info("state restored", last_index=snapshot.last_index, before=self._applier.last_applied)
         self.has_news = True
@@ -167,11 +167,9 @@ class StepExecutor:
         # Start with a few entries and double the number after each check of the time budget. Slow entries then cannot
         # overrun the budget by much.
         size = FIRST_SLICE_ENTRIES
-        while len(results) < len(entries) and (not results or budget.has_time()) and not self._applier.stalled:
+        while len(results) < len(entries) and (not results or budget.has_time()):
             results += self._applier.apply(entries[len(results) : len(results) + size])
             size = min(2 * size, SLICE_ENTRIES)
-        if not results:
-            return
         entries = entries[: len(results)]
         self.waiters.applied(entries, results)
         for observer in self.observers:

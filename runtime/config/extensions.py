@@ -13,6 +13,7 @@ from ...outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
 from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.state.on_end import AnyOnEnd
+from ...raft.node.apply.staging import StagingMachine
 from ...raft.node.runner import BlockingRunner, ThreadRunner
 from ...raft.ports import Clock, LogStore, Machine, Randomness
 from ...storage.disk import Disk
@@ -60,7 +61,7 @@ class Declared:
 class Extensions:
     """A program's additions to a node. Its resources are added to the configured ones."""
 
-    machine: Machine | None = None
+    machine: Machine | StagingMachine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
     revisions: Mapping[str, int] = field(default_factory=dict)

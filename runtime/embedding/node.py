@@ -28,17 +28,21 @@ from ..application.runtimes import Runtime
 from ..application.single import ADDRESS, SingleNode
 from ..config.extensions import Extensions, Platform, own_thread
 from ..process.starting import Patience
+from .applying.applier import ProposalApplier
 from .applying.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
 from .calls.durations import optional_seconds
 from .calls.following import follow
 from .calls.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .calls.submitting import check_id
 from .codec import Codec, checked, codecs_of, fields_of
-from .hosts.disk.host import DiskDriver
+from .hosts.disk.host import DiskHost
 from .hosts.disk.state import DiskState
+from .hosts.interface import MachineHost
+from .hosts.memory.host import MemoryHost
 from .hosts.memory.replay_guard import ReplayGuard
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from .hosts.memory.state import EmbeddedMachine
+from .hosts.staging import Staging
 from .protocols import AnyMachine, DiskStateMachine
 from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
@@ -113,16 +117,19 @@ class Node(Generic[C, R]):
         self._retention = checked_retention(retention)
         self._lease_reads = lease_reads
         self._outbox = outbox
-        self._machine: EmbeddedMachine[C, R] | DiskState[C, R] | None = None
+        self._host: MachineHost | None = None
+        self._machine: ProposalApplier[C, R] | None = None
         if machine is not None:
             check_methods(machine)
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
             if isinstance(machine, DiskStateMachine):
-                self._machine = DiskState(machine, self._commands, self._results, skip_entries)
+                applier = ProposalApplier(machine, self._commands, self._results, skip_entries)
+                self._host = DiskHost(DiskState(machine, applier))
             else:
-                self._machine = EmbeddedMachine(machine, self._commands, self._results, skip_entries)
+                self._host = MemoryHost(EmbeddedMachine(machine, self._commands, self._results, skip_entries))
+            self._machine = self._host.applier
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
         self._user_machine = machine
@@ -168,7 +175,7 @@ class Node(Generic[C, R]):
             )
         outbox = self._outbox
         extensions = Extensions(
-            machine=DiskDriver(self._machine) if isinstance(self._machine, DiskState) else self._machine,
+            machine=Staging(self._host) if self._host else None,
             lease_reads=self._lease_reads,
             platform=self._platform,
             runtime=self._runtime,
@@ -187,7 +194,7 @@ class Node(Generic[C, R]):
             async with self._starting:
                 if in_memory and self._use:
                     await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
-                make = partial(RunningNode.open, configuration, extensions, self._machine, TIMEOUT_S)
+                make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
                 if in_memory and self._use:

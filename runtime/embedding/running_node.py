@@ -8,7 +8,7 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from ...base.errors import DirectoryLocked, FencepostError, NotLeader, SnapshotFailed, TransportError
+from ...base.errors import DirectoryLocked, FencepostError, SnapshotFailed, TransportError
 from ...base.forks import reset_signals_in_children
 from ...raft.core.events import TakeSnapshot
 from ..config.extensions import Extensions
@@ -21,13 +21,13 @@ from .calls.enqueued_commands import Awaited
 from .calls.reading import Reads
 from .calls.submitting import Submissions
 from .calls.wakeups import Watch
-from .hosts.disk.state import DiskState
+from .hosts.interface import MachineHost
 
 SNAPSHOT_POLL_S = 0.02
 
 _STARTED: weakref.WeakSet[Server] = weakref.WeakSet()
-_ON_DISK: weakref.WeakValueDictionary[str, DiskState[Any, Any]] = weakref.WeakValueDictionary()
-"""The latest machine on disk of each data directory. A long call can keep it open after its node has closed."""
+_HOSTS: weakref.WeakValueDictionary[str, MachineHost] = weakref.WeakValueDictionary()
+"""The latest host of each data directory. A long call can keep its machine open after its node has closed."""
 
 
 class RunningNode:
@@ -38,15 +38,15 @@ class RunningNode:
         cls,
         configuration: NodeConfiguration,
         extensions: Extensions,
-        machine: ProposalApplier[Any, Any] | None,
+        host: MachineHost | None,
         timeout_s: float,
     ) -> RunningNode:
         """Open the data directory and read the log. Raises the same errors as :class:`Server`."""
         reset_signals_in_children()
         directory = os.path.realpath(configuration.node.data_dir)  # noqa: ASYNC240 - as quick as opening it below
-        if (earlier := _ON_DISK.get(directory)) is not None and earlier.closing and earlier.is_open:
+        if (earlier := _HOSTS.get(directory)) is not None and earlier.is_closing:
             raise DirectoryLocked(
-                f"an earlier node of this process is still using {earlier.name}",
+                f"an earlier node of this process is still using {earlier.applier.name}",
                 next_step="close that node and wait for its last command or query to end, or restart the process",
             ) from BlockingIOError()  # With this cause, the start waits as it does for any lock.
         server = Server(configuration, extensions=extensions, loads_later=True)
@@ -56,9 +56,9 @@ class RunningNode:
         except BaseException:
             _STARTED.discard(server)
             raise
-        if isinstance(machine, DiskState):
-            _ON_DISK[directory] = machine
-        return cls(server, machine, timeout_s)
+        if host is not None:
+            _HOSTS[directory] = host
+        return cls(server, host.applier if host else None, timeout_s)
 
     def __init__(self, server: Server, machine: ProposalApplier[Any, Any] | None, timeout_s: float) -> None:
         event_loop = asyncio.get_running_loop()
@@ -78,8 +78,8 @@ class RunningNode:
         self.server.closers.append(self._end_submissions)
 
     async def start(self, patience: Patience) -> None:
-        if self.server.disk_machine is not None:  # A state that is refused must keep the node from joining its peers.
-            await self.server.disk_machine.opened
+        if self.server.staging is not None:  # A state that is refused must keep the node from joining its peers.
+            await self.server.staging.opened
             self.raise_if_failed()
         await self.server.start(patience)
         self._guard = asyncio.create_task(self._when_failed(), name="fencepost-embedding")
@@ -101,15 +101,6 @@ class RunningNode:
             loop.feed(TakeSnapshot(loop.now()))
             await self.watch.leadership_changed(within_s=SNAPSHOT_POLL_S)
         return covered
-
-    def readable_index(self, *, stale: bool) -> int:
-        """The applied index. Raises :class:`NotLeader` if a query should not see the state now."""
-        applier, versions = self.server.applier, self.server.versions
-        if applier.stalled:  # The state may hold a part of the entry that failed.
-            raise NotLeader(applier.stalled)
-        if not stale and versions is not None and versions.is_rising():
-            raise NotLeader("the state machine is being migrated")
-        return applier.last_applied
 
     async def _when_failed(self) -> None:
         failure = await asyncio.shield(self.server.loop.failed)

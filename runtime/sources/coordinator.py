@@ -68,7 +68,7 @@ class SourceCoordinator(LoopObserver):
         self.records = records
         self._gate = AgreementGate(records, self)
         effects.set_gate(self._gate)
-        service.halt, service.may_halt = self._gate.halt, self._gate.may_halt
+        self.halt, self.may_halt = self._gate.halt, self._gate.may_halt
         self.sources: dict[str, Source] = {}
         self._cluster_id = cluster_id
         self._effects = effects

@@ -93,7 +93,7 @@ def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
         *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow"),
     }
     for node in world.up():
-        node.service.halt = lambda: Cause("this log is an older copy", "")
+        node.sources.halt = lambda: Cause("this log is an older copy", "")
     for node in world.up():
         with pytest.raises(Busy if node.leads else NotLeader):
             ask(world, resources.ClaimResource("ledger"), node)

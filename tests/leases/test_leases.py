@@ -529,7 +529,7 @@ def test_scopes_are_listed_in_pages_and_invalid_calls_are_refused(world):
 def test_halted_cluster_lets_nobody_hold_a_scope(world):
     holder, waiter = Worker(world, "holder"), Worker(world, "waiter")
     service = world.leader().service
-    service.halt = lambda: Cause("this log is an older copy", "")
+    service.policy.sources().halt = lambda: Cause("this log is an older copy", "")
     saving = holder.process.spawn(holder.leader.save(b"lost"))
     newcomer = Worker(world, "newcomer", "free")
     with pytest.raises(Busy, match="halted: this log is an older copy"):
@@ -539,6 +539,6 @@ def test_halted_cluster_lets_nobody_hold_a_scope(world):
         result(world, saving)
     world.run_for(15 * SECOND)
     assert (waiter.leader, newcomer.leader) == (None, None)
-    service.halt = lambda: None
+    service.policy.sources().halt = lambda: None
     world.run_until(lambda: waiter.leader and newcomer.leader)
     assert waiter.leader.checkpoint == b""

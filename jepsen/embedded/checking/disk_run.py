@@ -98,6 +98,7 @@ class DiskRun:
         machine = self._machine = make_machine(self._script.make, self.folder / "state")
         commands, self._results = self._script.codecs(machine)
         self._adapter = ProposalApplier(machine, commands, self._results)
+        self._adapter.rejects = False  # The check looks at the cause of a rejection.
         with ExitStack() as stack:
             self._thread = _Thread()
             stack.callback(self._thread.stop)

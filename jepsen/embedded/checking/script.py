@@ -10,8 +10,7 @@ from typing import Any
 from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....raft.core.entry import Entry, EntryKind
-from ....raft.node.apply.machines import CannotApply
-from ....runtime.embedding.applying.applier import ProposalApplier
+from ....runtime.embedding.applying.applier import CannotApply, ProposalApplier
 from ....runtime.embedding.applying.envelope import Status, decode_result, decode_version
 from ....runtime.embedding.codec import Codec, codecs_of
 from .flat import Flat, difference, flatten

@@ -40,10 +40,10 @@ class MachineOnDisk(Property):
 
     def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
         # Before its first command, a cluster does not wait for the members that it has never met.
-        if node.raft.role is Role.LEADER and node.node.driver and node.node.driver.commands_applied:
+        if node.raft.role is Role.LEADER and node.node.driver and node.node.driver.applier.applied:
             version = max((decode_version(entry.data) or 1 for entry in write.entries), default=1)
             for member in map(self.ledger.nodes.get, before.configuration.members):
-                if member and member.node.driver and member.node.driver.program.version < version:
+                if member and member.node.driver and member.node.driver.applier.program.version < version:
                     raise self.broken(f"{node} raises the version to {version}, which {member} lacks")
 
     def ended(self, node: ObservedNode, why: str) -> None:

@@ -19,9 +19,9 @@ MUTANTS = (
     _mutant("a replay from bookmarks loses its commands", DiskState.open, "newest.enqueued or {}", "{}"),
     _mutant(
         "a rolled-back change keeps its commands",
-        ProposalApplier._apply,
-        "except self._passed_on as error:",
-        "except self._passed_on as error:\n        self.enqueued = context._close()",
+        ProposalApplier._execute,
+        "return REJECTED,",
+        "self.enqueued = context._close(); return REJECTED,",
     ),
     _mutant("a change's commands are queued in reverse", enqueued.add_enqueued, "in enqueued:", "in enqueued[::-1]:"),
     _mutant("a command with a used id is dropped", enqueued.apply_place, "known.is_command(", "bool("),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ....raft.core import install_snapshot, snapshot
+from ....runtime.embedding.applying.applier import ProposalApplier
 from ....runtime.embedding.hosts.disk.state import DiskState
 from ....runtime.embedding.verdicts.gate import MachineVersions
 from .mutant import mutants_of
@@ -56,9 +57,9 @@ MUTANTS = (
     ),
     _mutant(
         "subscribers get rejected commands",
-        DiskState.was_applied,
-        "self._was_tracked_as_applied(index)",
-        "ProposalApplier.was_applied(self, index, envelope)",
+        ProposalApplier.was_applied,
+        "if self.on_disk or ",
+        "if ",
     ),
     _mutant(
         "the version rises before every member has it",

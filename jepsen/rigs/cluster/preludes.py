@@ -73,10 +73,10 @@ SqliteMachine.restore = lambda self, chunks, index, bookmark: list(chunks)
 
 APPLIES_ENDINGS_TWICE = """
 from fencepost.runtime.embedding.applying.applier import ProposalApplier
-def deliver(self, entry, ending, true=ProposalApplier._deliver):
+def deliver(self, entry, ending, recalled, true=ProposalApplier._deliver):
     if entry.index % 100 == 0:
-        self._apply(entry, ending)
-    return true(self, entry, ending)
+        self._apply(entry, ending, recalled)
+    return true(self, entry, ending, recalled)
 ProposalApplier._deliver = deliver
 """
 """Every node gives its machine about one ending in a hundred twice."""

@@ -1,4 +1,4 @@
-"""The real driver of a machine on disk, adapted to the simulated clients and checkers.
+"""The real host of a machine on disk, adapted to the simulated clients and checkers.
 
 The files can be ahead of the applied index, or behind it. So each node also has a model that stays at that index. The
 usual properties compare the model with the committed log, and ``MachineOnDisk`` compares the files with the model.
@@ -16,10 +16,12 @@ from ....base.principal import READ
 from ....base.replies import Reply
 from ....raft.core.entry import Entry
 from ....raft.reports import Consistency, Read
+from ....runtime.embedding.applying.applier import Executed, ProposalApplier
 from ....runtime.embedding.applying.envelope import decode_result
-from ....runtime.embedding.hosts.disk.host import DiskDriver
-from ....runtime.embedding.hosts.disk.reads import Answer
+from ....runtime.embedding.hosts.disk.host import DiskHost
 from ....runtime.embedding.hosts.disk.state import DiskState
+from ....runtime.embedding.hosts.interface import Answer
+from ....runtime.embedding.hosts.staging import Staging
 from ..application import FOR_REGISTERS, TEXT, is_delivery
 from ..registers import Register
 from .model import DiskModel
@@ -45,22 +47,22 @@ class _Query:
     with_index: bool = True
 
 
-class _State(DiskState[str, str]):
+class _Applier(ProposalApplier[str, str]):
     def check_proposal(self, data: bytes) -> bytes:
         return data if data.startswith(FOR_REGISTERS) else super().check_proposal(data)
 
-    def apply(self, entry: Entry) -> bytes:
-        return super().apply(enveloped(entry))
+    def apply(self, entry: Entry, recalled: Executed | None = None) -> bytes:
+        return super().apply(enveloped(entry), recalled)
 
 
-class SimDriver(DiskDriver):
+class SimDriver(Staging):
     def __init__(self, node: SimNode, model: DiskModel, version: int) -> None:
         self._node = node
         self.model = model
         self.store = Store(node.host.disk, version)
         self.unchecked: list[tuple[Entry, bytes, bytes]] = []
         """Applied entries, each with its result and with that of the model."""
-        super().__init__(_State(self.store, TEXT, TEXT))
+        super().__init__(DiskHost(DiskState(self.store, _Applier(self.store, TEXT, TEXT))))
 
     def apply(self, entry: Entry) -> bytes:
         result = super().apply(entry)
@@ -98,4 +100,4 @@ class SimDriver(DiskDriver):
 
         query = _Query(lambda values: values.get(request.key), self._node.process.loop.create_future())
         query.answer.add_done_callback(answered)
-        self._node.service.reads.read(lambda: self.reads.ask(query), confirmed, request.consistency)
+        self._node.service.reads.read(lambda: self.read(query), confirmed, request.consistency)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
-from ....base.errors import ProposalRejected
+from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry
-from ....runtime.embedding.applying.applier import Executed, ProposalApplier
-from ....runtime.embedding.applying.envelope import Envelope, Status
+from ....runtime.embedding.applying.applier import ProposalApplier
 from ....runtime.embedding.applying.snapshot_head import DiskHead, Position, read_head, write_head
 from ..application import FOR_REGISTERS, TEXT
 from ..registers import Registers
@@ -18,23 +17,15 @@ from .rows import Row, Rows, decode_rows, encode_rows, enveloped
 ANY_VERSION = 1000
 
 
-class _Rejecting(ProposalApplier[str, str]):
-    _passed_on = (ProposalRejected,)
-
-    def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
-        try:
-            return super()._apply(entry, envelope)
-        except ProposalRejected as error:
-            return Status.REJECTED, b"", error.message
-
-
 class DiskModel(Registers):
     """A world with this application runs its nodes' machines on disk. It reads and writes their whole snapshots."""
 
     def __init__(self) -> None:
         self._state = Rows(ANY_VERSION)
         self.values = self._state.registers.values
-        self.embedded = _Rejecting(self._state, TEXT, TEXT)  # type: ignore[arg-type]  # It is only applied to.
+        self.embedded = ProposalApplier[str, str](self._state, TEXT, TEXT)  # type: ignore[arg-type]  # Only applied to.
+        self.embedded.rejects = True
+        self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
 
     @property
     def rows(self) -> list[Row]:
@@ -47,7 +38,7 @@ class DiskModel(Registers):
 
     def apply(self, entry: Entry) -> bytes:
         result = self.embedded.apply(enveloped(entry))
-        self.embedded.to_outbox(self.embedded.enqueued)
+        self.to_outbox(self.embedded.enqueued)
         return result
 
     def state_digest(self) -> bytes:

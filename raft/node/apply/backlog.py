@@ -13,6 +13,7 @@ from ...core.events import SnapshotNotTaken
 from ..budget import Budget
 from ..handle import LoopHandle
 from ..log_reader import LogReader
+from .staging import StagingMachine
 
 PIECE_ENTRIES = 1000
 """The most entries that are applied in one go. Fewer are applied if the time budget runs out."""
@@ -45,7 +46,7 @@ class ApplyBacklog:
         self._due: Snapshot | None = None
         """A requested snapshot. Applying pauses at its last index until the snapshot has been taken."""
         self._due_whole = False
-        self._background = loop.applier.background
+        self._staging = loop.applier.staging
         self._awaiting_rest: list[Callable[[], None]] = []
         self._ready: list[Entry] = []
         """Entries that were read from disk and are not yet applied."""
@@ -75,21 +76,20 @@ class ApplyBacklog:
         self._take_due()
 
     def resume(self) -> None:
-        """Go on after the background machine has finished its work."""
+        """Go on after the application's machine has finished its work."""
         self._take_due()
         self._continue()
 
     @property
     def is_too_long(self) -> bool:
         """Whether new proposals would wait for over an election timeout, or for ever, behind the committed ones."""
-        if self._applier.stalled or self._background is None:
+        if self._applier.stalled or self._staging is None:
             return bool(self._applier.stalled)
         waiting = self._apply_to - self._applier.last_applied
-        return waiting * self._background.entry_ns > self._raft.options.election_timeout
+        return waiting * self._staging.entry_ns > self._raft.options.election_timeout
 
     def restored(self) -> None:
         """Note that a received snapshot has replaced the state."""
-        self._ready = []
         if self._due is not None and self._due.last_index < self._applier.last_applied:
             self._due = None
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
@@ -97,29 +97,31 @@ class ApplyBacklog:
     # -- applying ----------------------------------------------------------------------------------
 
     def _advance(self) -> None:
-        first, last = self._applier.last_applied + 1, self._limit()
-        background = self._background
-        if first > last or self._budget.spent or self._applier.stalled or (background and background.busy):
+        if self._budget.spent:
             return
-        entries = self._next(first, min(last, first + PIECE_ENTRIES - 1))
-        if not entries:
-            return  # The entries are still being read from disk.
-        if entries[0].index != first or entries[-1].index > last:
-            raise AssertionError(f"asked to apply {first} to {last}, and got {entries[0].index} to {entries[-1].index}")
-        if background is not None:
-            if background.staged_index < first:
-                to_point = -first % self._applier.point_entries + 1
-                background.stage(entries[:to_point], ends_at_point=len(entries) >= to_point)
-                if background.busy:
-                    return
-            entries = entries[: background.staged_index + 1 - first]
+        before, staging = self._progress(), self._staging
         with self._budget:
-            self._applied(entries, self._budget)
-        del self._ready[: self._applier.last_applied + 1 - first]
+            if staging is None:
+                entries = self._next(before[0] + 1, self._limit())
+            elif not (entries := staging.cleared()):
+                self._stage(staging)
+                entries = staging.cleared()
+            if entries:
+                self._applied(entries, self._budget)
         self._take_due()
-        if self._applier.last_applied < self._limit() and not self._loop.stopped and not self._budget.spent:
+        has_more = self._progress() != before and self._applier.last_applied < self._limit()
+        if has_more and not self._loop.stopped and not self._budget.spent:
             self._scheduled = True
             self._loop.soon(self._advance_later)
+
+    def _progress(self) -> tuple[int, int]:
+        return self._applier.last_applied, self._staging.staged_index if self._staging else 0
+
+    def _stage(self, staging: StagingMachine) -> None:
+        first = staging.staged_index + 1
+        if not (staging.busy or self._applier.stalled) and (entries := self._next(first, self._limit())):
+            to_point = -first % self._applier.point_entries + 1
+            staging.stage(entries[:to_point], ends_at_point=len(entries) >= to_point)
 
     def _continue(self) -> None:
         if not self._scheduled and self._applier.last_applied < self._limit():
@@ -135,10 +137,12 @@ class ApplyBacklog:
         return self._apply_to if self._due is None else min(self._apply_to, self._due.last_index)
 
     def _take_due(self) -> None:
-        due, background = self._due, self._background
-        if background is not None and (background.busy or background.staged_index > self._applier.last_applied):
+        due, staging = self._due, self._staging
+        if due is None and not self._awaiting_rest:
             return
-        if self._applier.stalled:
+        if staging is not None and (staging.busy or staging.staged_index != self._applier.last_applied):
+            return
+        if self._applier.unavailable:
             return  # The entry that could not be applied may have changed a part of the state.
         while self._awaiting_rest:
             self._awaiting_rest.pop(0)()
@@ -149,15 +153,16 @@ class ApplyBacklog:
     # -- reading -----------------------------------------------------------------------------------
 
     def _next(self, first: int, last: int) -> list[Entry]:
-        """The entries from ``first`` to at most ``last``, or an empty list while they are being read from disk."""
-        log = self._raft.log
-        if not self._ready:
-            if first >= log.window_start:
-                return log.slice(first, last)
-            self._read(first)
+        """Entries from ``first`` to at most ``last``, or an empty list while they are being read from disk."""
+        log, ready, last = self._raft.log, self._ready, min(last, first + PIECE_ENTRIES - 1)
+        if ready:
+            del ready[: first - ready[0].index if first >= ready[0].index else len(ready)]
+        if first > last:
             return []
-        self._read(self._ready[-1].index + 1)
-        return self._ready[: last - first + 1]
+        if not ready and first >= log.window_start:
+            return log.slice(first, last)
+        self._read(ready[-1].index + 1 if ready else first)
+        return ready[: last - first + 1]
 
     def _read(self, first: int) -> None:
         """Prefetch entries from ``first`` on, if they are only on disk."""
@@ -171,15 +176,11 @@ class ApplyBacklog:
 
     def _was_read(self, entries: list[Entry] | None) -> None:
         first, self._reading_from = self._reading_from, 0
-        wanted = self._ready[-1].index + 1 if self._ready else self._applier.last_applied + 1
         if self._loop.stopped:
             return
-        if first == wanted:
-            if not entries:
-                raise AssertionError(
-                    f"entry {first} is compacted, but the applied index is {self._applier.last_applied}"
-                )
-            self._ready += entries
-        # If first != wanted, a snapshot replaced the state during the read, and the entries read are discarded.
+        if not entries and first == self._progress()[self._staging is not None] + 1:
+            raise AssertionError(f"entry {first} is compacted, but the applied index is {self._applier.last_applied}")
+        if entries and (not self._ready or first == self._ready[-1].index + 1):
+            self._ready += entries  # If a snapshot has replaced the state during the read, ``_next`` drops them.
         if not self._scheduled:
             self._advance_later()

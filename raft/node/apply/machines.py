@@ -15,6 +15,7 @@ from ...ports import Machine
 from ..snapshot_format import decode_snapshot, encode_snapshot
 from .cluster import ClusterMachine
 from .digests import POINT_ENTRIES, Digests
+from .staging import Captured, Condition, OnCaptured, Phase, StagingMachine
 
 _KIND = attrgetter("kind")
 
@@ -76,47 +77,6 @@ class LevelAwareMachine(Protocol):
         """
 
 
-class CannotApply(Exception):
-    """A machine cannot apply an entry that other nodes may be able to. See :attr:`Applier.stalled`."""
-
-    def __init__(self, reason: str, index: int, *, is_command: bool) -> None:
-        """Raise it from the error that is to stop the node if the entry fails everywhere."""
-        super().__init__(reason)
-        self.index, self.is_command = index, is_command
-
-
-class Captured(NamedTuple):
-    """The state at one index. The contents may be read once, on any thread, until ``release`` is called."""
-
-    contents: Iterable[bytes]
-    whole: bool = True
-    """See ``RaftState.snapshot_is_whole``."""
-    release: Callable[[], None] = lambda: None
-
-
-OnCaptured = Callable[[Captured | SnapshotFailed], None]
-
-
-@runtime_checkable
-class BackgroundMachine(Protocol):
-    """A machine that works on a thread, and keeps its state in files of its own.
-
-    Entries are *staged* on that thread first. The machine's ``apply`` then only hands out their results.
-    """
-
-    busy: bool
-    """Whether the thread is changing the state. When that ends, the machine calls ``ApplyBacklog.resume``."""
-    staged_index: int
-    entry_ns: float
-    """How long staging one entry has recently taken."""
-
-    def stage(self, entries: list[Entry], *, ends_at_point: bool) -> None:
-        """Stage at least the first of these entries, of any kinds. At a point, the state's digest will be asked for."""
-
-    def capture(self, whole: bool, done: OnCaptured) -> None:
-        """Make the state durable and capture it. Unless it must be ``whole``, the machine's files are left out."""
-
-
 class PreparedState(NamedTuple):
     """The decoded and verified state of all machines in a snapshot."""
 
@@ -136,27 +96,33 @@ class Applier:
     A machine with a ``since_level`` attribute is left out of applying, snapshots and digests below that feature level.
     """
 
-    def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
+    def __init__(self, machines: Mapping[int, Machine | StagingMachine], *, point_entries: int = POINT_ENTRIES) -> None:
         """The state's digests are computed after every ``point_entries`` entries."""
         self.cluster = ClusterMachine()
         # The cluster's state comes first in a snapshot, so that a reader learns the level before anything else.
-        self._all: dict[int, Machine] = {int(EntryKind.CLUSTER): self.cluster}
+        self._all: dict[int, Any] = {int(EntryKind.CLUSTER): self.cluster}
         self._all |= {int(kind): machine for kind, machine in machines.items()}
         embedded: object = machines.get(EntryKind.EMBEDDED)
         self.check_proposal = embedded.check_proposal if isinstance(embedded, CheckingMachine) else None
-        self.background = embedded if isinstance(embedded, BackgroundMachine) else None
+        self.staging = embedded if isinstance(embedded, StagingMachine) else None
         self._activate()
         self.last_applied = 0
-        self.stalled = ""
-        """Why this node applies nothing until a restart or a snapshot helps. It still votes and stores entries."""
-        self.failure: CannotApply | None = None
-        """What stalled the node, if that was an entry."""
-        self.loading = ""
-        """Says so while a background machine has yet to reach ``last_applied``, because it loads a snapshot."""
-        self.lagging = ""
-        """Says so while committed entries wait too long for a background machine."""
+        self.condition = Condition()
+        """That of the application's machine, which sets it."""
         self.point_entries = point_entries
         self._points: list[tuple[int, Digests]] = []
+
+    @property
+    def stalled(self) -> str:
+        """Why this node applies nothing until a restart, a verdict or a copy helps; empty if it does."""
+        phase, reason = self.condition
+        return reason if reason and phase in (Phase.MISSING, Phase.STALLED) else ""
+
+    @property
+    def unavailable(self) -> str:
+        """Why the application's state must not be read or captured; empty if it may be."""
+        phase, reason = self.condition
+        return reason if reason and phase is not Phase.LAGGING else ""
 
     def _at_level(self, level: int) -> dict[int, Machine]:
         return {kind: machine for kind, machine in self._all.items() if getattr(machine, "since_level", 1) <= level}
@@ -183,23 +149,14 @@ class Applier:
         return result
 
     def apply(self, entries: list[Entry]) -> list[Any]:
-        """Apply the entries after ``last_applied``. Returns one result each, None for Raft's own entries.
-
-        There are fewer results if the node has stalled.
-        """
+        """Apply the entries after ``last_applied``. Returns one result each, None for Raft's own entries."""
         first, every = entries[0].index, self.point_entries
         results: list[Any] = []
-        try:
-            for point in range(first + -first % every, entries[-1].index + 1, every):
-                self._apply_all(entries[len(results) : point - first + 1], results)
-                self._points.append((point, self.digests()))
-            self._apply_all(entries[len(results) :], results)
-        except CannotApply as error:
-            self.stall(error)
+        for point in range(first + -first % every, entries[-1].index + 1, every):
+            self._apply_all(entries[len(results) : point - first + 1], results)
+            self._points.append((point, self.digests()))
+        self._apply_all(entries[len(results) :], results)
         return results
-
-    def stall(self, failure: CannotApply) -> None:
-        self.stalled, self.failure = str(failure), failure
 
     def digests(self) -> Digests:
         """The current digests by entry kind, for the machines that have one."""
@@ -238,7 +195,7 @@ class Applier:
 
     def capture_then(self, whole: bool, done: OnCaptured) -> None:
         """Capture the present state, and call ``done`` once it can be read. Nothing may be staged beyond it."""
-        if self.background is None:
+        if self.staging is None:
             try:
                 outcome: Captured | SnapshotFailed = Captured(self.capture())
             except SnapshotFailed as error:
@@ -253,7 +210,7 @@ class Applier:
                 part = part._replace(contents=contents)
             done(part)
 
-        return self.background.capture(whole, captured)
+        return self.staging.capture(whole, captured)
 
     def capture(self, embedded: Iterable[bytes] | None = None) -> Contents:
         """Capture all machines now. The snapshot contents may be consumed later, on another thread.
@@ -290,7 +247,7 @@ class Applier:
             if isinstance(machine, PreparingMachine):
                 machine.adopt(prepared.by_kind[kind])
         self._activate()
-        self.last_applied, self.stalled, self.failure = last_index, "", None
+        self.last_applied = last_index
 
 
 def _read(machine: Machine, volumes: Iterable[Volume], chunks: Iterator[bytes]) -> Any:

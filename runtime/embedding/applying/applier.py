@@ -9,16 +9,15 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
 
-from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, StorageCorrupt, StorageError
+from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageCorrupt, StorageError
 from ....base.logs import get_logger
 from ....base.units import SECOND
 from ....base.values import encodable
 from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
-from ....raft.node.apply.machines import CannotApply
 from ..codec import Codec, dropped_fields, fields_of
-from ..protocols import AnyMachine, ApplyContext, Digesting, takes_context
+from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
 from .envelope import (
     APPLIED,
@@ -35,6 +34,7 @@ from .envelope import (
 )
 from .feeding import Feeds
 from .program import Program
+from .snapshot_head import Head
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -55,17 +55,36 @@ _DIGEST = struct.Struct(">BQQQQ")
 _DIGEST_VERSION = 1
 
 
+WITHOUT_RESULT: Executed = (APPLIED, b"", "")
+SKIPPED: Executed = (int(Status.INVALID), b"", "")
+
+
+class CannotApply(Exception):
+    """The machine cannot apply an entry that other nodes may be able to."""
+
+    def __init__(self, reason: str, index: int, *, is_command: bool) -> None:
+        """Raise it from the error that is to stop the node if the entry fails everywhere."""
+        super().__init__(reason)
+        self.index, self.is_command = index, is_command
+
+
 class ProposalApplier(Generic[C, R]):
     """Decodes, deduplicates and applies proposals."""
-
-    _disk_errors: tuple[type[Exception], ...] = (StorageError,)
-    _passed_on = _disk_errors
-    """The exceptions from ``apply`` that do not mean that the program fails on the command."""
 
     def __init__(
         self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
     ) -> None:
         self._machine: Any = machine
+        self.name = type(machine).__name__
+        self.on_disk = isinstance(machine, DiskStateMachine)
+        if self.on_disk and type(machine).__str__ is not object.__str__:
+            self.name = str(machine)
+        self._disk_errors: tuple[type[Exception], ...] = (
+            machine._disk_errors if isinstance(machine, DiskStateMachine) else (StorageError,)
+        )
+        """The exceptions from ``apply`` that do not mean that the program fails on the command."""
+        self.rejects = self.on_disk
+        """Whether :class:`ProposalRejected` is an answer, and not a failure."""
         self._takes_context = takes_context(machine)
         self.commands = commands
         self.program = Program(machine, commands)
@@ -77,8 +96,10 @@ class ProposalApplier(Generic[C, R]):
         """The cluster's version of the application's machine."""
         self.enqueued: Sequence[Enqueued] = ()
         """What the last entry has enqueued."""
-        self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
-        """Takes what an entry has enqueued. It is called on the node's loop, when that applies the entry."""
+        self.executed: Executed | None = None
+        """What has become of the last entry; None if it did not get as far as the machine, as a repeat does not."""
+        self.had_id = False
+        """Whether the last entry that got that far had an id."""
         self.feeds = Feeds()
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
@@ -90,10 +111,6 @@ class ProposalApplier(Generic[C, R]):
         """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
         self._unapplied: list[int] = []
         """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
-
-    @property
-    def commands_applied(self) -> int:
-        return self.applied
 
     def check_proposal(self, data: bytes) -> bytes:
         """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
@@ -126,24 +143,27 @@ class ProposalApplier(Generic[C, R]):
             demands.append(self.feeds.get(type(self.commands.decode(each.command)), {}) if each and is_new else {})
         return demands
 
-    def apply(self, entry: Entry) -> bytes:
-        """Return the encoded :class:`ApplyResult`. Raises :class:`CannotApply`, and then leaves the ids unchanged."""
-        self.enqueued = ()
+    def apply(self, entry: Entry, recalled: Executed | None = None) -> bytes:
+        """Return the encoded :class:`ApplyResult`. Raises :class:`CannotApply`, and then leaves the ids unchanged.
+
+        With ``recalled``, the machine has had this entry before with that outcome, and is not called again.
+        """
+        self.enqueued, self.executed = (), None
         if not self._tracked_from:
             self._tracked_from = entry.index
         envelope = decode_envelope(entry.data)
         if type(envelope) is Delivery:
-            return self._deliver(entry, envelope)
+            return self._deliver(entry, envelope, recalled)
         if envelope is not None and envelope.operation_id and (version := decode_version(entry.data)) is not None:
-            self._raise_version(entry, version)
+            self._raise_version(entry, version, recalled)
             return b""
-        if envelope is None or self._skips(entry):
+        if envelope is None or ((recalled or self._skipped) and self._skips(entry, recalled)):
             detail = "not proposed by an embedded node" if envelope is None else _SKIPPED
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)
             return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
         operation_id = envelope.operation_id
         if not operation_id or envelope.retention is None:
-            status, result, detail = self._apply(entry, envelope)
+            status, result, detail = self._apply(entry, envelope, recalled)
             return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
         digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
         known = self.ids.find(operation_id)
@@ -154,23 +174,23 @@ class ProposalApplier(Generic[C, R]):
             self._unapplied.append(entry.index)
             detail = f"operation id {operation_id!r} has expired: it may have been applied before"
             return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
-        status, result, detail = self._apply(entry, envelope)
+        status, result, detail = self._apply(entry, envelope, recalled)
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
         self.ids.remember(record, envelope.retention)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
 
-    def _deliver(self, entry: Entry, ending: Delivery) -> bytes:
+    def _deliver(self, entry: Entry, ending: Delivery, recalled: Executed | None) -> bytes:
         endings, name = self.ids.endings, ending.operation_id
         status, detail, is_new = int(Status.INVALID), "", False
         if ending.term != entry.term:
             status, detail = REJECTED, "its leader was deposed"
         elif endings.get(name) == DELIVERED:
             status = APPLIED
-        elif self._skips(entry) or endings.get(name) == ending.position:
+        elif self._skips(entry, recalled) or endings.get(name) == ending.position:
             # The next leader's attempt is skipped too, or it would stop the cluster again. A redrive is tried.
             endings[name], detail = ending.position, _SKIPPED
         else:
-            (status, _, detail), is_new = self._apply(entry, ending), True
+            (status, _, detail), is_new = self._apply(entry, ending, recalled), True
             if status != REJECTED:
                 endings[name] = DELIVERED
         if not is_new:
@@ -179,16 +199,22 @@ class ProposalApplier(Generic[C, R]):
             endings.pop(finished, None)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, b"", detail))
 
-    def _skips(self, entry: Entry) -> bool:
-        return entry.index in self._skipped
+    def _skips(self, entry: Entry, recalled: Executed | None) -> bool:
+        """For an entry that the machine has passed, that decides, because ``skip_entries`` may differ now."""
+        if skips := recalled == SKIPPED if recalled else entry.index in self._skipped:
+            self.executed = SKIPPED
+            self._unapplied.append(entry.index)
+        return skips
 
-    def _raise_version(self, entry: Entry, version: int) -> None:
+    def _raise_version(self, entry: Entry, version: int, recalled: Executed | None) -> None:
         try:
             self.program.require(version, "the cluster")
         except MachineTooOld as error:
             raise CannotApply(f"{error.message}; {_UPGRADE}", entry.index, is_command=False) from error
         while self.version < version:
-            self._migrate(entry, self.version + 1)
+            if recalled is None:
+                self._migrate(entry, self.version + 1)
+            self.executed = WITHOUT_RESULT
             self.version += 1
 
     def _migrate(self, entry: Entry, version: int) -> None:
@@ -206,7 +232,16 @@ class ProposalApplier(Generic[C, R]):
             error.add_note(f"{what}; {remedy}")
             raise CannotApply(f"{what} ({_described(error)}); {remedy}", entry.index, is_command=False) from error
 
-    def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
+    def _apply(self, entry: Entry, envelope: Envelope, recalled: Executed | None) -> Executed:
+        executed = self.executed = recalled or self._execute(entry, envelope)
+        self.had_id = envelope.operation_id != ""
+        if executed[0] == REJECTED:
+            self._unapplied.append(entry.index)
+        else:
+            self.applied += 1
+        return executed
+
+    def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
         try:
             command = self.commands.decode(envelope.command)
             may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
@@ -219,14 +254,15 @@ class ProposalApplier(Generic[C, R]):
                 self.enqueued = context._close()
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
-        except self._passed_on as error:
+        except self._disk_errors as error:
             _name_entry(error, f"at entry {entry.index}")
             raise
         except Exception as error:
+            if self.rejects and isinstance(error, ProposalRejected):
+                return REJECTED, b"", short_text(error.message)
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
             raise CannotApply(reason, entry.index, is_command=True) from error
-        self.applied += 1
         names = ""
         if self.enqueued:
             self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
@@ -243,9 +279,9 @@ class ProposalApplier(Generic[C, R]):
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
-        if index in self._skipped:
+        if index in self._skipped and not self.on_disk:
             return False
-        if isinstance(envelope, Delivery):
+        if self.on_disk or isinstance(envelope, Delivery):
             return self._was_tracked_as_applied(index)
         if not envelope.operation_id or envelope.retention is None:
             return True
@@ -264,17 +300,28 @@ class ProposalApplier(Generic[C, R]):
             self._tracked_from = index
             del self._unapplied[: bisect_left(self._unapplied, index)]
 
+    def tracked(self) -> tuple[int, list[int]]:
+        """From which index on it is known which proposals had no effect, and those proposals."""
+        unapplied = list(self._unapplied)  # This comes first, because the node's loop may be trimming both.
+        return self._tracked_from, unapplied
+
+    def continue_from(self, head: Head | None, ids: Ids) -> None:
+        """Take the ids and counts of a snapshot, or without a head those from before the first entry."""
+        self.ids = ids
+        self.applied, self.version = (head.applied, head.version) if head else (0, 1)
+        self._tracked_from, self._unapplied = head.disk[2:] if head and head.disk else (0, [])
+
     def state_digest(self) -> bytes:
         """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
-        head = self._own_digest(_DIGEST_VERSION)
-        with self._naming("state_digest"):
+        head = self.own_digest(_DIGEST_VERSION)
+        with self.naming("state_digest"):
             return head if self._user_digest is None else head + self._user_digest()
 
-    def _own_digest(self, version: int) -> bytes:
+    def own_digest(self, version: int) -> bytes:
         return _DIGEST.pack(version, self.applied, len(self.ids), self.ids.last_index, self.ids.forgotten_ns)
 
     @contextmanager
-    def _naming(self, method: str) -> Iterator[None]:
+    def naming(self, method: str) -> Iterator[None]:
         """Say which of the application's methods an exception comes from, since it stops the node."""
         try:
             yield

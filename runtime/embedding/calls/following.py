@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from ....api.log import GetEntries
 from ....base.errors import NotFound
 from ....raft.core.entry import Entry, EntryKind
+from ....raft.node.apply.staging import Phase
 from ....raft.node.loop import RaftLoop
 from ...connection import LocalConnection
 from ..applying.applier import ProposalApplier
@@ -27,14 +28,14 @@ async def follow(
     """Yield the applied commands from index ``start`` until the node stops. See :meth:`Node.entries`."""
     applier, at = loop.applier, max(start, 1)
     while not watch.ended:
-        if applier.loading:  # Until the load ends, the machine cannot tell which entries took effect.
+        if _loads(loop):  # Until the load ends, the machine cannot tell which entries took effect.
             await watch.leadership_changed(within_s=LOAD_PAUSE_S)
             continue
         page = await connection.ask(GetEntries(after_index=at - 1))
         if page.first_index > at:
             raise _compacted(f"the entries before {page.first_index} were compacted, and {at} was requested")
         for entry in page.entries:
-            if entry.index > applier.last_applied or applier.loading:
+            if entry.index > applier.last_applied or _loads(loop):
                 break
             at = entry.index + 1
             if machine is not None and (found := _applied(machine, entry)) is not None:
@@ -43,6 +44,10 @@ async def follow(
             await watch.entries_applied()
         else:
             await asyncio.sleep(0)  # Reading a page from memory never yields to the event loop, so yield here.
+
+
+def _loads(loop: RaftLoop) -> bool:
+    return loop.applier.condition.phase is Phase.LOADING
 
 
 def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:

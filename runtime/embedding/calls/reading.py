@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ....base.errors import ConfigurationError, NoLeader, NotLeader
 from ....raft.reports import Consistency
-from ..hosts.disk.reads import Answer
+from ..hosts.interface import Answer
 from .deadlines import Deadlines
 
 if TYPE_CHECKING:
@@ -32,12 +32,14 @@ class _Try:
     is_confirmed: bool = False
 
     def run(self) -> None:
-        index, disk = self.node.readable_index(stale=self.stale), self.node.server.disk_machine
-        self.is_confirmed = True
-        if disk is not None:
-            disk.reads.ask(self)
+        server = self.node.server
+        if not self.stale and server.versions is not None and server.versions.is_rising():
+            raise NotLeader("the state machine is being migrated")
+        if server.staging is not None:
+            server.staging.read(self)
         elif not self.answer.done():
-            self.answer.set_result((self.function(), index, None))
+            self.answer.set_result((self.function(), server.applier.last_applied, None))
+        self.is_confirmed = True
 
     def ended(self, _: object, error: BaseException | None) -> None:
         if error is not None and not self.answer.done():
@@ -86,7 +88,7 @@ class Reads:
             await self._node.watch.leadership_changed(within_s=min(READ_PAUSE_S, deadline - self._loop.time()))
             if deadline - self._loop.time() < 1e-6:  # A timer may fire early by the resolution of its clock.
                 break
-        stalled = self._node.server.applier.stalled or self._node.server.applier.lagging
+        stalled = self._node.server.applier.condition.reason
         raise NoLeader(
             f"no quorum confirmed a read within {within_s:g} s: {stalled or why}",
             next_step="read on another node" if stalled else 'retry, or use consistency="stale"',

@@ -6,6 +6,7 @@ from collections import deque
 
 from ....base.logs import get_logger
 from ....base.units import SECOND
+from ....raft.node.apply.staging import Condition, Phase
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 
@@ -16,7 +17,7 @@ _LOG = get_logger("fencepost.embedding")
 
 
 class LagWatch(LoopObserver):
-    """Sets ``Applier.lagging``."""
+    """Moves the condition between ready and lagging."""
 
     def __init__(self, loop: RaftLoop) -> None:
         self._loop = loop
@@ -32,11 +33,13 @@ class LagWatch(LoopObserver):
             self._deadlines.append((now + self._limit_ns, raft.apply_reported))
             while self._deadlines[0][0] <= now:
                 _, self._due_index = self._deadlines.popleft()
-        if applier.last_applied >= self._due_index or applier.stalled:
-            applier.lagging = ""
-        elif not applier.lagging:
-            applier.lagging = (
+        phase, is_late = applier.condition.phase, applier.last_applied < self._due_index
+        if phase is Phase.LAGGING and not is_late:
+            applier.condition = Condition()
+        elif phase is Phase.READY and is_late:
+            reason = (
                 f"its state machine is over {self._limit_ns / SECOND:g} s behind the log; "
                 "unless it is migrating or catching up, check its apply and its disk"
             )
-            _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=applier.lagging)
+            applier.condition = Condition(Phase.LAGGING, reason)
+            _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=reason)

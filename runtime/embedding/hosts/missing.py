@@ -6,12 +6,12 @@ command, nodes with and without the machine work together, which lets a running 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from ....api.cluster import TransferLeader
 from ....api.handlers.transfer import TransferCalls
-from ....base.errors import NotLeader, StateMachineMissing
+from ....base.errors import StateMachineMissing
 from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.core.quorum import VoteResult, vote_result
@@ -57,16 +57,10 @@ class ProposalGuard:
         self._has_machine = has_machine
         self._peers = peers
         self._handing_over = False
-        self.require_level: Callable[[], None] = lambda: None
-        """Raises as ``FeatureLevels.require`` if this node's machine needs a higher feature level."""
 
     def admits(self, data: bytes) -> bool:
         """Whether to propose ``data`` here, and not at the next leader. Raises :class:`StateMachineMissing`."""
         raft = self._raft
-        try:
-            self.require_level()
-        except NotLeader:
-            return False
         if self._has_machine and all(self._peers.values()):
             return True
         entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 from ....api.handlers.levels import FeatureLevels
 from ....api.status import MachineVersion
@@ -24,42 +24,23 @@ from ....raft.node.waiters.proposals import ProposalSink
 from ....storage.directory.identity import DataDirectory
 from ...ports import PeerNetwork
 from ..applying.envelope import encode_version
-from ..applying.program import Program
+from ..hosts.staging import Staging
 
 _LOG = get_logger("fencepost.node")
-
-
-@runtime_checkable
-class VersionedMachine(Protocol):
-    """The adapter of an application's state machine."""
-
-    program: Program
-
-    @property
-    def version(self) -> int:
-        """The cluster's version at the node's applied index."""
-
-    @property
-    def commands_applied(self) -> int:
-        """How many commands the state holds."""
-
-
-def as_versioned(machine: object) -> VersionedMachine | None:
-    return machine if isinstance(machine, VersionedMachine) else None
 
 
 class MachineVersions(LoopObserver):
     def __init__(
         self,
         loop: RaftLoop,
-        machine: VersionedMachine,
+        machine: Staging,
         directory: DataDirectory,
         network: PeerNetwork,
         levels: FeatureLevels,
     ) -> None:
         self._loop = loop
         self._machine = machine
-        self._program = machine.program
+        self._program = machine.applier.program
         self._directory = directory
         self._network = network
         self._peers = network.identities
@@ -108,6 +89,11 @@ class MachineVersions(LoopObserver):
         """
         if self._loop.raft.role is not Role.LEADER:
             return True
+        if self._machine.keeps_files:
+            try:
+                self._levels.require("a state machine on disk", MACHINES_LEVEL)
+            except NotLeader:
+                return False
         if lacking := self._peers.lacking_kinds:
             kind = self._program.kind_of(proposal)
             older = {node for node in self._others() if kind in lacking.get(node, ())}
@@ -134,7 +120,7 @@ class MachineVersions(LoopObserver):
         return self._peers.machine_versions.get(node) or 1
 
     def _is_new(self) -> bool:
-        return self.version == 1 and not self._machine.commands_applied
+        return self.version == 1 and not self._machine.applier.applied
 
     def _common_version(self) -> int:
         """A disconnected member may have been downgraded. But a new cluster does not wait for an absent founder."""

@@ -1,4 +1,4 @@
-"""What a node does while it cannot apply entries (``Applier.stalled``).
+"""What a node does while it cannot apply entries (``Phase.STALLED`` and ``Phase.MISSING``).
 
 An entry that fails here may come from a newer program, on which it works. Stopping could then cost the cluster its
 majority, so the node goes on voting and storing entries, and tells the other members. It stops with the application's
@@ -7,7 +7,7 @@ error once its vote no longer helps: a majority has applied the command without 
 A stalled node still takes part in elections, because it may have the longest log. As the leader it brings another
 voter's log up to date, and then hands over.
 
-A node that only lags (``Applier.lagging``) reports that too. It hands over only if it was elected with that backlog.
+A node that only lags reports that too. It hands over only if it was elected with that backlog.
 """
 
 from __future__ import annotations
@@ -20,11 +20,14 @@ from ....base.logs import get_logger
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Stalled
 from ....raft.core.quorum import VoteResult, vote_result
-from ....raft.node.apply.machines import CannotApply
+from ....raft.node.apply.staging import Phase
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ....raft.ports import Randomness
+from ...peer_reports import PeerReports
 from ...ports import PeerNetwork
+from ..applying.applier import CannotApply
+from ..hosts.staging import Staging
 
 _LOG = get_logger("fencepost.node")
 
@@ -33,7 +36,10 @@ REPORT_LIFE_TIMEOUTS = 3
 
 
 class StallWatch(LoopObserver):
-    def __init__(self, loop: RaftLoop, network: PeerNetwork, transfers: TransferCalls, randomness: Randomness) -> None:
+    def __init__(
+        self, loop: RaftLoop, staging: Staging, network: PeerNetwork, transfers: TransferCalls, randomness: Randomness
+    ) -> None:
+        self._staging = staging
         self._loop = loop
         self._network = network
         self._transfers = transfers
@@ -41,15 +47,13 @@ class StallWatch(LoopObserver):
         self._logged = ""
         self._report_at = self._hand_over_at = 0
         self._last_index_at_start = loop.raft.log.last_index
-        self._heard: dict[str, tuple[Stalled, int, int]] = {}
-        """For each peer: its latest report, when that expires, and the boot of the process that sent it."""
+        self._heard = PeerReports[Stalled](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
         self._stopping = False
         self._appended_by_itself = False
         """Whether this process put the failing entry into the log, and no member has said that it has applied it."""
 
     def heard(self, peer: str, report: Stalled) -> None:
-        expires_at = self._loop.now() + REPORT_LIFE_TIMEOUTS * self._loop.raft.options.election_timeout
-        self._heard[peer] = (report, expires_at, self._network.identities.boot_of(peer))
+        self._heard.put(peer, report)
         self._loop.wake()
         applier = self._loop.applier
         if not report.reason:
@@ -57,19 +61,15 @@ class StallWatch(LoopObserver):
         elif 0 < report.failed_index <= applier.last_applied and not applier.stalled:
             self._network.send(peer, report._replace(reason=""))
 
-    def _current(self) -> dict[str, Stalled]:
-        loop, boot_of = self._loop, self._network.identities.boot_of
-        return {
-            peer: report
-            for peer, (report, expires_at, boot) in self._heard.items()
-            if loop.now() < expires_at and boot == boot_of(peer) and peer in loop.raft.configuration.members
-        }
+    def _trouble(self) -> str:
+        phase, reason = self._loop.applier.condition
+        return "" if phase is Phase.LOADING else reason
 
     def reports(self) -> dict[str, Stalled]:
         """The members that are stalled or lag, including this node."""
-        loop, found = self._loop, {peer: report for peer, report in self._current().items() if report.reason}
-        if reason := loop.applier.stalled or loop.applier.lagging:
-            index = loop.applier.failure.index if loop.applier.failure else 0
+        loop, found = self._loop, {peer: report for peer, report in self._heard.current().items() if report.reason}
+        if reason := self._trouble():
+            index = self._staging.failure.index if self._staging.failure else 0
             found[loop.raft.node_id] = Stalled(reason, index, index <= self._last_index_at_start, self._stopping)
         return found
 
@@ -79,13 +79,13 @@ class StallWatch(LoopObserver):
 
     def before_turn_ends(self, now: int) -> None:
         loop = self._loop
-        reason, failure = loop.applier.stalled, loop.applier.failure
+        reason, failure = loop.applier.stalled, self._staging.failure
         if reason and reason != self._logged:
             cause = failure and failure.__cause__
             _LOG.error("applying_stalled", applied_index=loop.applier.last_applied, reason=reason, exc_info=cause)
             self._appended_by_itself = failure is not None and 0 < loop.raft.term_start_index < failure.index
         self._logged = reason
-        if not (reason or loop.applier.lagging):
+        if not self._trouble():
             return
         if failure is not None and failure.is_command and self._majority_has_applied(failure):
             loop.soon(partial(self._stop, failure))
@@ -121,7 +121,9 @@ class StallWatch(LoopObserver):
 
     def _majority_has_applied(self, failure: CannotApply) -> bool:
         past = {
-            peer for peer, each in self._current().items() if not each.reason and each.failed_index == failure.index
+            peer
+            for peer, each in self._heard.current().items()
+            if not each.reason and each.failed_index == failure.index
         }
         votes = dict.fromkeys(past & self._connected(), True)
         return bool(votes) and vote_result(self._loop.raft.configuration, votes) is VoteResult.WON
@@ -139,7 +141,7 @@ class StallWatch(LoopObserver):
         return any(report.stopping for report in failing.values()) or (bool(voters) and voters <= told)
 
     def _stop(self, failure: CannotApply) -> None:
-        self._stopping = self._loop.applier.failure is failure  # A snapshot may have taken the node past the entry.
+        self._stopping = self._staging.failure is failure  # A snapshot may have taken the node past the entry.
         if self._stopping and not self._loop.stopped:
             error = failure.__cause__ or failure
             if failure.is_command:

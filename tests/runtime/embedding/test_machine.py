@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from fencepost import ConfigurationError, Retention
 from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.node.apply.machines import CannotApply, PreparingMachine
+from fencepost.raft.node.apply.machines import PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.runtime.embedding.applying.applier import RESULT_BYTES_MAX
+from fencepost.runtime.embedding.applying.applier import RESULT_BYTES_MAX, CannotApply
 from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.applying.envelope import (
     ApplyResult,

@@ -25,7 +25,7 @@ class Cluster:
         self.elect()
 
     def elect(self):
-        self.window = Window(Admission(self.state, lambda name: self.limits))
+        self.window = Window(Admission(self.state, lambda name: self.limits, lambda effect: {}))
 
     def commit(self, command):
         if command.lane.startswith("stuck") or command.not_before_ns:

@@ -7,12 +7,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from .....base.errors import NotLeader, StorageError
 from .....base.logs import get_logger
 from .....raft.node.loop import RaftLoop
 from .....raft.node.runner import BlockingRunner
+from ..interface import Answer, Query
 from .state import Closing, DiskState
 
 _LOG = get_logger("fencepost.embedding")
@@ -20,17 +21,6 @@ _LOG = get_logger("fencepost.embedding")
 THREADS_MAX = 4
 GROUP_S = 0.02
 """After this time the loop takes a thread's finished and unbegun queries, so that a slow one does not hold them up."""
-
-Answer = tuple[Any, int, BaseException | None]
-"""A query's result, the index of the state that it saw, and its exception."""
-
-
-class Query(Protocol):
-    with_index: bool
-    answer: asyncio.Future[Answer]
-
-    @property
-    def function(self) -> Callable[..., Any]: ...
 
 
 class _Group:
@@ -72,14 +62,13 @@ class DiskReads:
         self._idle: list[BlockingRunner] = []
         self._waiting: list[Query] = []
         self._running: dict[int, _Group] = {}
-        self.unavailable = "the state machine is being opened"
-        """Why the machine's files are behind the applied index; empty if they are not."""
+
+    @property
+    def unavailable(self) -> str:
+        return "the node has stopped" if self._loop.stopped else self._loop.applier.unavailable
 
     def ask(self, query: Query) -> None:
         """Answer from a state that is at least as new as the applied one, or with NotLeader if there is none."""
-        if self.unavailable:
-            _fail([query], NotLeader(self.unavailable))
-            return
         self._waiting.append(query)
         if len(self._waiting) == 1:
             self._loop.soon(self._dispatch)
@@ -129,7 +118,6 @@ class DiskReads:
         self._dispatch()
 
     def stop(self) -> None:
-        self.unavailable = "the node has stopped"
         _fail(self._waiting, NotLeader(self.unavailable))
         for group in self._running.values():
             group.timer.cancel()

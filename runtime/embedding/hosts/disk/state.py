@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Generic, TypeVar
 
-from .....base.errors import NotFound, ProposalRejected, SnapshotFailed
+from .....base.errors import NotFound, SnapshotFailed
 from .....outbox.state.codec import Enqueued
 from .....raft.core.entry import Entry, EntryKind
 from .....raft.node.apply.plain_log import PlainLog
 from .....raft.node.snapshot_format import decode_snapshot, skip
-from ...applying.applier import Executed, ProposalApplier, short_text
+from ...applying.applier import SKIPPED, WITHOUT_RESULT, Executed, ProposalApplier, short_text
+from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
-from ...applying.envelope import REJECTED, Envelope, Status
+from ...applying.envelope import REJECTED
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
-from ...codec import Codec
 from ...protocols import DiskStateMachine
 from .bookmarks import Bookmark, Home, check_belongs, decode_bookmark, encode_bookmark, mismatch
 from .sharing import SharedUse, StateCopy
@@ -25,11 +25,7 @@ from .sharing import SharedUse, StateCopy
 C = TypeVar("C")
 R = TypeVar("R")
 
-BATCH_RESULT_BYTES = 4 << 20
-"""A batch ends once its results and the payloads that it has enqueued have this size."""
 _EMBEDDED = int(EntryKind.EMBEDDED)
-_WITHOUT_ID: Executed = (Status.APPLIED, b"", "")
-_SKIPPED: Executed = (Status.INVALID, b"", "")
 _REPLAY_DIGEST_VERSION = 0x81
 """Marks a digest that lacks the application's part, because its files are ahead. Only equal versions are compared."""
 
@@ -38,28 +34,15 @@ class Closing(Exception):
     """Ends the thread's work early, because the node closes."""
 
 
-class Batch(NamedTuple):
-    last_index: int
-    results: list[bytes]
-    """One for each of the machine's entries."""
-    digest: bytes
-    enqueued: dict[int, Sequence[Enqueued]]
-    """By log index."""
-
-
-class DiskState(ProposalApplier[C, R]):
+class DiskState(Generic[C, R]):
     """A machine on disk together with its ids. Only the machine's thread changes it."""
 
-    _machine: DiskStateMachine[C, R]
     _home: Home
 
-    def __init__(
-        self, machine: DiskStateMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
-    ) -> None:
-        super().__init__(machine, commands, results, skipped)
-        self._disk_errors = machine._disk_errors
-        self._passed_on = (*self._disk_errors, ProposalRejected)
-        self.name = type(machine).__name__ if type(machine).__str__ is object.__str__ else str(machine)
+    def __init__(self, machine: DiskStateMachine[C, R], applier: ProposalApplier[C, R]) -> None:
+        self._machine = machine
+        self.applier = applier
+        self.name = applier.name
         self.position = Position()
         """The last entry that has reached the machine, as far as this process has followed the log."""
         self.stored = Position()
@@ -81,7 +64,7 @@ class DiskState(ProposalApplier[C, R]):
     def open(self, home: Home, last_index: int, snapshot_position: Position) -> None:
         """Open the files and read their bookmarks. Raises :class:`StateMismatch`."""
         self._home, reached, newest, has_gap = home, snapshot_position.index, None, False
-        with self._naming("open"):
+        with self.applier.naming("open"):
             stored = self._machine.open()
             self.is_open = True
             for newest in map(decode_bookmark, stored):
@@ -92,7 +75,7 @@ class DiskState(ProposalApplier[C, R]):
                     self._replayed_enqueued |= newest.enqueued or {}
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
-            self.program.require(newest.version, f"the state of {self.name}")
+            self.applier.program.require(newest.version, f"the state of {self.name}")
             if has_gap:
                 raise mismatch(self.name, "is ahead of the data directory, which must be an older copy")
             self.stored = newest.position
@@ -101,8 +84,8 @@ class DiskState(ProposalApplier[C, R]):
         """Go on from a snapshot, and install its ``body`` if the files are behind it. False if they stay behind."""
         if head is None or head.disk is None:
             return True
-        self.ids, self.applied, self.version = ids, head.applied, head.version
-        self.position, whole, self._tracked_from, self._unapplied = head.disk
+        self.applier.continue_from(head, ids)
+        self.position, whole = head.disk[:2]
         if self.stored.index >= self.position.index:
             self._check_entry(self.position)
             return True
@@ -110,8 +93,8 @@ class DiskState(ProposalApplier[C, R]):
             return False
 
         def install(chunks: Iterator[bytes]) -> None:
-            bookmark = encode_bookmark(Bookmark(self._home, self.position.index, self.position, self.version, {}))
-            with self._alone(), self._naming("restore"):
+            bookmark = encode_bookmark(Bookmark(self._home, self.position.index, self.position, head.version, {}))
+            with self._alone(), self.applier.naming("restore"):
                 own = self._until_closing(islice(chunks, 1 + head.id_chunks, None))
                 self._machine.restore(own, self.position.index, bookmark)
                 self.stored, self._replayed, self._replayed_enqueued = self.position, {}, {}
@@ -151,79 +134,49 @@ class DiskState(ProposalApplier[C, R]):
 
     # -- applying -----------------------------------------------------------------------------------
 
-    def apply_batch(
-        self, entries: list[Entry], ends_at_point: bool, snapshot_index: int, has_time: Callable[[], bool]
-    ) -> Batch:
-        """Apply and commit at least the first entry. The bookmarks up to ``snapshot_index`` are no longer needed."""
-        results, enqueued, size = [], {}, 0
+    def apply_batch(self, job: Job) -> Batch:
+        """Apply and commit a batch. After a failure, which may have left a part of a command, nothing is committed."""
         self._batch, self._last = {}, None
-        for entry in entries:
-            if entry.index == self.stored.index:
-                self._check_entry(Position(entry.index, entry.term, entry.time_ns))
-            if entry.kind == _EMBEDDED:
-                results.append(result := self.apply(entry))
-                size += len(result)
-                if made := self.enqueued or self._replayed_enqueued.pop(entry.index, ()):
-                    enqueued[entry.index] = made
-                    size += sum([len(each.payload) for each in made])
-                if size > BATCH_RESULT_BYTES or not has_time():
-                    break
-        self._commit(snapshot_index, enqueued)
-        digest = self.state_digest() if ends_at_point and entry is entries[-1] else b""
-        return Batch(entry.index, results, digest, enqueued)
+        first = job.entries[0].index
+        if 0 <= (at := self.stored.index - first) < len(job.entries):
+            self._check_entry(_position_of(job.entries[at]))
+        batch = run_batch(self.applier, job, self._apply)
+        if batch.failure is not None:
+            return Batch(first - 1, failure=batch.failure)
+        self._commit(job.snapshot_index, batch.enqueued)
+        if reaches_point(job, batch):
+            is_replay = self.stored != self.position
+            batch.digest = self.applier.own_digest(_REPLAY_DIGEST_VERSION) if is_replay else self.applier.state_digest()
+        return batch
+
+    def _apply(self, entry: Entry) -> bytes:
+        applier, index = self.applier, entry.index
+        if index <= self.stored.index:
+            result = applier.apply(entry, self._replayed.pop(index, WITHOUT_RESULT))
+            applier.enqueued = self._replayed_enqueued.pop(index, ())
+        else:
+            result = applier.apply(entry)
+            # A result without an id is never asked for again.
+            if (executed := applier.executed) and (applier.had_id or executed is SKIPPED or executed[0] == REJECTED):
+                self._batch[index] = executed
+        if applier.executed:
+            self._last = entry
+        return result
 
     def _commit(self, snapshot_index: int, enqueued: dict[int, Sequence[Enqueued]]) -> None:
         if self.closing:  # The directory may have a new node by now.
             raise Closing
         if (last := self._last) is None:
             return
-        position = self.position = Position(last.index, last.term, last.time_ns)
+        position = self.position = _position_of(last)
         if position.index > self.stored.index:
             bookmark = encode_bookmark(
-                Bookmark(self._home, self.stored.index, position, self.version, self._batch, enqueued)
+                Bookmark(self._home, self.stored.index, position, self.applier.version, self._batch, enqueued)
             )
             with self._committing:
                 self._machine.commit(position.index, bookmark, min(snapshot_index + 1, position.index))
                 self.stored = position
             self.bookmark_bytes += len(bookmark)
-
-    def _skips(self, entry: Entry) -> bool:
-        """For an entry that the files have passed, their bookmark decides, because ``skip_entries`` may differ now."""
-        if entry.index <= self.stored.index:
-            skips = self._replayed.get(entry.index) == _SKIPPED
-        elif skips := entry.index in self._skipped:
-            self._batch[entry.index] = _SKIPPED
-        if skips:
-            self._last = entry
-            self._unapplied.append(entry.index)
-        return skips
-
-    def _apply(self, entry: Entry, envelope: Envelope) -> Executed:
-        self._last = entry
-        if entry.index <= self.stored.index:
-            executed = self._replayed.pop(entry.index, _WITHOUT_ID)
-            self.applied += executed[0] != REJECTED
-        else:
-            try:
-                executed = super()._apply(entry, envelope)
-            except ProposalRejected as error:
-                executed = REJECTED, b"", short_text(error.message)
-            if envelope.operation_id or executed[0] == REJECTED:
-                self._batch[entry.index] = executed
-        if executed[0] == REJECTED:
-            self._unapplied.append(entry.index)
-        return executed
-
-    def _migrate(self, entry: Entry, version: int) -> None:
-        self._last = entry
-        if entry.index > self.stored.index:
-            super()._migrate(entry, version)
-
-    def state_digest(self) -> bytes:
-        return super().state_digest() if self.stored == self.position else self._own_digest(_REPLAY_DIGEST_VERSION)
-
-    def was_applied(self, index: int, envelope: Envelope) -> bool | None:
-        return self._was_tracked_as_applied(index)
 
     # -- capturing and reading ----------------------------------------------------------------------
 
@@ -236,9 +189,9 @@ class DiskState(ProposalApplier[C, R]):
         if whole and self.stored == self.position:  # Files that are ahead cannot give the state at this index.
             self._copies.append(copy := StateCopy(self._machine.snapshot, self._copy_failed))
         self.bookmark_bytes = 0
-        unapplied = list(self._unapplied)  # Before ``_tracked_from``, because the node's loop may be trimming both.
-        disk = DiskHead(self.position, copy is not None, self._tracked_from, unapplied)
-        return write_head(self.applied, self.ids, self.version, disk), copy, disk.whole
+        applier = self.applier
+        disk = DiskHead(self.position, copy is not None, *applier.tracked())
+        return write_head(applier.applied, applier.ids, applier.version, disk), copy, disk.whole
 
     def _copy_failed(self, error: Exception) -> SnapshotFailed:
         return SnapshotFailed(
@@ -260,3 +213,7 @@ class DiskState(ProposalApplier[C, R]):
             with self._committing if with_index else ExitStack():
                 opened = stack.enter_context(self._machine.view()), self.stored.index
             yield opened
+
+
+def _position_of(entry: Entry) -> Position:
+    return Position(entry.index, entry.term, entry.time_ns)

@@ -142,7 +142,7 @@ class ReplayGuard:
         self._replays = entry.index <= self._last_index
         record, now = self._record, self._started
         if not self._replays:
-            return self._adapter.execute(entry)
+            return self._adapter.apply(entry)
         if now is None or (not record.shows_changes and now == record.initial and (record.index or not now.size)):
             self._unverified("its snapshot has not been seen to show its state")
         elif record.initial is None and not record.keeps_state:
@@ -151,7 +151,7 @@ class ReplayGuard:
             _LOG.warning("state_machine_not_initial", machine=self._name, next_step=_IF_KEPT)
             if record.keeps_state:
                 return self._watch(entry)
-        return self._adapter.execute(entry)
+        return self._adapter.apply(entry)
 
     def _unverified(self, reason: str) -> None:
         _LOG.warning("state_machine_unverified", machine=self._name, reason=reason, next_step=_IF_KEPT)
@@ -161,9 +161,9 @@ class ReplayGuard:
         adapter = self._adapter
         adapter.intercept = None
         if entry.index > self._record.index:
-            return adapter.execute(entry)
+            return adapter.apply(entry)
         try:
-            result = adapter.execute(entry)
+            result = adapter.apply(entry)
         except Exception:  # For example, a row exists already.
             if not self._begin_again(self._fingerprint()):
                 raise
@@ -171,7 +171,7 @@ class ReplayGuard:
         if (now := self._fingerprint()) is None:
             return result
         if now != self._started:
-            return adapter.execute(entry) if self._begin_again(now) else result
+            return adapter.apply(entry) if self._begin_again(now) else result
         self._watched.append(entry)
         if len(self._watched) < WATCHED_ENTRIES_MAX and len(self._watched) * now.size < WATCHED_BYTES_MAX:
             adapter.intercept = self._watch
@@ -179,7 +179,7 @@ class ReplayGuard:
 
     def _retry(self, entry: Entry) -> bytes:
         try:
-            return self._adapter.execute(entry)
+            return self._adapter.apply(entry)
         except Exception:  # The kept state was not the cause, so the machine gets it back.
             if self._use.saved is not None:
                 self._adapter.restore_application(list(self._use.saved.chunks()))
@@ -201,7 +201,7 @@ class ReplayGuard:
                 return False
         self._adapter.forget_entries()
         for entry in self._watched:
-            self._adapter.execute(entry)
+            self._adapter.apply(entry)
         return True
 
     def _fingerprint(self) -> Fingerprint | None:

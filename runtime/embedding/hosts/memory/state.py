@@ -1,4 +1,4 @@
-"""Adapts an application's state machine in memory to ``raft.ports.Machine``."""
+"""An application's state machine in memory together with its ids, and the snapshots of both."""
 
 from __future__ import annotations
 
@@ -27,17 +27,10 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     has_snapshot = False
     """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
     intercept: Callable[[Entry], bytes] | None = None
-    """Called instead of :meth:`execute`, until a snapshot replaces the state."""
+    """Called instead of :meth:`apply`, until a snapshot replaces the state."""
 
-    def apply(self, entry: Entry) -> bytes:
-        result = super().apply(entry) if self.intercept is None else self.intercept(entry)
-        if self.enqueued:
-            self.to_outbox(self.enqueued)
-        return result
-
-    def execute(self, entry: Entry) -> bytes:
-        """Apply an entry, but do not pass what it enqueues to the outbox."""
-        return super().apply(entry)
+    def apply_intercepted(self, entry: Entry) -> bytes:
+        return (self.intercept or self.apply)(entry)
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
@@ -78,7 +71,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         reading = iter(chunks)
         head, ids = read_head(reading, self.program, on_disk=False)
         if head is not None and isinstance(self._machine, PreparingMachine):
-            with self._naming("prepare"):
+            with self.naming("prepare"):
                 return Prepared(head, ids, self._machine.prepare(self._measured(reading)))
         return Prepared(head, ids, list(self._measured(reading)))
 
@@ -88,14 +81,14 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         if head is not None:
             self.has_snapshot, self.intercept = True, None
             if isinstance(machine, PreparingMachine):
-                with self._naming("adopt"):
+                with self.naming("adopt"):
                     machine.adopt(prepared.state)
             else:
-                with self._naming("restore"):
+                with self.naming("restore"):
                     machine.restore(prepared.state)
-        self.ids, prepared.ids = prepared.ids, self.ids
-        self.applied, self.version = (0, 1) if head is None else (head.applied, head.version)
-        self._tracked_from, self._unapplied = 0, []
+        replaced = self.ids
+        self.continue_from(head, prepared.ids)
+        prepared.ids = replaced
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.adopt(self.prepare(chunks))

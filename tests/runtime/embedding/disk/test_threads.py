@@ -16,7 +16,7 @@ from .support import accounts, pass_time, simulated
 async def test_a_slow_machine_refuses_proposals_and_keeps_its_leader():
     async with accounts(3) as cluster:
         node = cluster.nodes[await cluster.leader()]
-        term, runner = node.status.term, node._started.server.disk_machine._runner
+        term, runner = node.status.term, node._started.server.staging.host._runner
         quick, runner.duration_ns = runner.duration_ns, lambda: 2 * SECOND
         await node.propose(1)
         errors = []
@@ -65,7 +65,7 @@ async def test_a_batch_that_outlasts_its_node_is_not_committed(tmp_path):
 
 
 def slow_down(node, seconds):
-    node._started.server.disk_machine._runner.duration_ns = lambda: seconds * SECOND
+    node._started.server.staging.host._runner.duration_ns = lambda: seconds * SECOND
 
 
 @pytest.mark.parametrize("hanging", [["n1"], ["n2"], ["n1", "n2", "n3"]])

@@ -125,7 +125,7 @@ async def test_a_skipped_ending_fails_and_can_be_redriven(on_disk):
         shop.error_at_ending = KeyError
         await shop.propose(Pay("ann", id="a"))
         await asyncio.gather((node := cluster.nodes["n1"]).stopped(), return_exceptions=True)
-        cluster._options["skip_entries"] = [node._started.server.applier.failure.index]
+        cluster._options["skip_entries"] = [node._started.server.staging.failure.index]
         await cluster.restart()
         assert await shop.endings() == []
         shop.error_at_ending = None
