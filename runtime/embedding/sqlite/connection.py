@@ -128,15 +128,18 @@ class Connection(sqlite3.Connection):
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         if not self.is_lent:
             raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
-        cursor.sql = sql
-        self._cursors.add(weakref.ref(cursor, self._cursors.discard))
+        cursor.sql, has_ended = sql, False
         try:
             if sql in self._checked or (verb := self._check(sql)) in ROW_VERBS:
                 method(cursor, sql, parameters)
+                has_ended = method is _execute and cursor.description is None
             else:
                 self._run_other(verb, sql, lambda: method(cursor, sql, parameters))
         except (sqlite3.Error, OverflowError, UnicodeError, MemoryError) as error:
             self.fail(error, sql)
+        finally:
+            if not has_ended:  # The cursor still holds its statement.
+                self._cursors.add(weakref.ref(cursor, self._cursors.discard))
         return cursor
 
     def _check(self, sql: str) -> str:

@@ -23,8 +23,8 @@ from .failures import code_of, is_local
 from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
 
 SLICE_ROWS = 2000
-SLICE_VALUES = 8000
-"""A table with many columns has fewer rows in a slice."""
+SLICE_VALUES = 4000
+"""A table with more columns has fewer rows in a slice, which then also takes a few milliseconds."""
 SLICE_BYTES = 1 << 20
 """The text and blobs of a slice. A larger row is a slice by itself, and is read in pieces of this size."""
 KEY_BYTES_MAX = 2048
@@ -52,6 +52,8 @@ _SCHEMA = f"""WITH objects AS (SELECT type, name, tbl_name, rootpage FROM sqlite
             FROM tables t, pragma_index_list(t.name) i, pragma_index_info(i.name) c
         UNION ALL SELECT printf('version %d %s', version, hex(fingerprint)) FROM {OWN_PREFIX}_versions){INTERNAL}"""
 """It leaves out SQL text and declared types, which SQLite writes itself for some statements."""
+_FITTING = f"""SELECT n - 1 FROM (SELECT count(*) OVER w AS n, sum(size) OVER w AS total FROM ({{}})
+    WINDOW w AS (ROWS UNBOUNDED PRECEDING)) WHERE total > {SLICE_BYTES} LIMIT 1"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,17 +153,19 @@ class _Rows:
         return self._db.own(around.format(f"{query} LIMIT ? OFFSET ?") + INTERNAL, parameters).fetchall()
 
     def _rows_that_fit(self, position: _Position) -> int:
-        query = f"""SELECT n - 1 FROM (SELECT count(*) OVER w AS n, sum(size) OVER w AS total FROM ({{}})
-            WINDOW w AS (ROWS UNBOUNDED PRECEDING)) WHERE total > {SLICE_BYTES} LIMIT 1"""
-
         def among(limit: int) -> int | None:
+            """None if SQLite refuses one of the first ``limit`` rows as too large."""
+            sizes = f"{self._size} AS size"
+            any_large = f"SELECT 1 FROM ({{}}) WHERE size > {SLICE_BYTES // self._rows_max} LIMIT 1"
             try:
-                found = self._select(f"{self._size} AS size", position, limit, query)
+                # The first query is much faster than a running total, and usually suffices.
+                if self._select(sizes, position, limit, any_large):
+                    return int((self._select(sizes, position, limit, _FITTING) or [(limit,)])[0][0])
             except sqlite3.DataError as error:
                 if code_of(error) != sqlite3.SQLITE_TOOBIG:
                     raise
                 return None
-            return found[0][0] if found else limit
+            return limit
 
         with self._refusing_large_values():
             if (fitting := among(self._rows_max)) is not None:

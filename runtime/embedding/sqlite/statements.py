@@ -57,6 +57,10 @@ def checked_verb(statement: str) -> str:
     return tokens[0] if tokens else ""
 
 
+def has_word(statement: str, word: str) -> bool:
+    return word in _tokens(statement)
+
+
 def check_syntax(statement: str) -> None:
     """Raises OperationalError. It misses an error that SQLite would reach only after looking a table up."""
     with closing(sqlite3.connect(":memory:")) as empty:

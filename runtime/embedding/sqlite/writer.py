@@ -11,7 +11,7 @@ from typing import Any, NoReturn, TypeVar
 from .connection import OWN_PREFIX, ROW_TRIGGERS, ROW_VERBS, Connection, Cursor, Run
 from .failures import storage_failure
 from .functions import Functions
-from .statements import checked_verb, refused
+from .statements import checked_verb, has_word, refused
 from .written import Written
 
 T = TypeVar("T")
@@ -34,6 +34,14 @@ _HARMLESS_PRAGMAS = {
     *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list", "foreign_key_check"),
     *("data_version", "page_size", "quick_check"),  # Full-text indexes and ALTER TABLE use these internally.
 }
+_FAULTS = {
+    sqlite3.SQLITE_CORRUPT_VTAB: "a virtual table does not match its rows; rebuild a full-text index in a migration",
+    sqlite3.SQLITE_ABORT_ROLLBACK: "the schema was changed while a statement was being read; fetch its rows first",
+}
+"""These look like failures of the disk, but a program can cause them on every node, and SQLite keeps the batch.
+
+The statement may be half done, so the whole command fails. If the cause is damage, it fails only on this node.
+"""
 _PARENTS = """SELECT k."table", t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
     WHERE t.type = 'table' AND k."table" != t.name COLLATE NOCASE"""
 _UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
@@ -51,7 +59,7 @@ class Writer(Connection):
         self._changes_schema = False
         self._children: dict[str, str] = {}
         self._altered: str | None = None
-        self._mismatch: Exception | None = None
+        self._fault: Exception | None = None
         self._compares = compare
         self.written = Written(self)
         try:
@@ -78,24 +86,34 @@ class Writer(Connection):
 
     def lend(self, time_ns: int, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function(self, *arguments)`` in the batch, and undo its changes if it raises."""
-        self.written.total, self.refusal = 0, None
+        written = self.written
+        written.total, self.refusal = 0, None
         if not self.in_transaction:
             self.begin()
         self._control("SAVEPOINT command")
         self._functions.time_ns, self.is_lent = time_ns, True
         try:
             try:
-                return function(self, *arguments)
+                result = function(self, *arguments)
             finally:
                 self.take_back()
-                if self._mismatch is not None:  # The application may have caught it.
-                    raise self._mismatch
+                if self._fault is not None:  # The application may have caught it.
+                    raise self._fault
+            if written.is_behind and self.failure is None:
+                self._catch_up()
         except BaseException:
-            self.written.total, self._mismatch = 0, None
+            written.total, written.is_behind, self._fault = 0, False, None
             self._control("ROLLBACK TO command")
             raise
         finally:
             self._control("RELEASE command")
+        return result
+
+    def _catch_up(self) -> None:
+        try:
+            self.written.catch_up()
+        except (sqlite3.Error, MemoryError) as error:
+            self.fail(error, "")
 
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         written = self.written
@@ -109,13 +127,9 @@ class Writer(Connection):
             raise
 
     def fail(self, error: Exception, sql: str) -> NoReturn:
-        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT_VTAB and self.in_transaction:
-            # Every node gets this if the application has not kept a full-text index up to date. The statement may be
-            # half done, so the command must fail. If the cause is damage, this node is the only one where it does.
-            self._mismatch = sqlite3.DatabaseError(
-                "a virtual table does not match its rows; if it is a full-text index, rebuild it in a migration"
-            )
-            raise self._mismatch from error
+        if (fault := _FAULTS.get(getattr(error, "sqlite_errorcode", 0))) and self.in_transaction:
+            self._fault = sqlite3.DatabaseError(fault)
+            raise self._fault from error
         super().fail(error, sql)
 
     def _control(self, sql: str) -> None:
@@ -144,26 +158,26 @@ class Writer(Connection):
         if verb == "DROP":
             with self._unchecked():
                 self._children = {parent.lower(): child for parent, child in self.own(_PARENTS).fetchall()}
-        self._changes_schema = True
+        self._changes_schema, rewatches = True, False
         try:
-            if verb == "ALTER" and self._compares:
-                self._unwatch_altered(sql)
+            rewatches = self._compares and verb == "ALTER" and self._unwatch_altered(sql)
             run()
         finally:
             self._changes_schema = False
-            if self._compares and self.in_transaction:
+            if rewatches and self.in_transaction:
                 with self._unchecked():
-                    self.written.watch(created=verb == "CREATE")
+                    self.written.watch()
         with self._unchecked():
             self._guard_rowids()
+            if self._compares and verb in ("CREATE", "DROP"):
+                self.written.watch(created=True)
 
-    def _unwatch_altered(self, sql: str) -> None:
-        """The triggers name the table and its columns, and SQLite would not drop a column that they use."""
+    def _unwatch_altered(self, sql: str) -> bool:
         self._altered = None
         self.compiles(sql)  # The authorizer is told which table it is.
         self.refusal = None
         with self._unchecked():
-            self.written.unwatch(self._altered)
+            return self.written.before_alter(self._altered, drops_column=has_word(sql, "DROP"))
 
     @contextmanager
     def _unchecked(self) -> Iterator[None]:

@@ -19,9 +19,9 @@ from msgspec.msgpack import encode
 from .connection import OWN_PREFIX, ROW_TRIGGERS, Connection
 from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
 
-VALUE_BYTES_MAX = 4 << 20
+VALUE_LENGTH_MAX = 4 << 20
 """A longer text or blob counts only by its length, because passing it to Python would copy it several times."""
-VALUES_PER_CALL = 96
+COLUMNS_PER_CALL = 48
 """Some builds of SQLite allow a function only 100 arguments."""
 
 _ADD, _FOLD = f"{OWN_PREFIX}_add", f"{OWN_PREFIX}_fold"
@@ -34,15 +34,17 @@ _WATCHED_SHADOWS = f"SELECT name FROM sqlite_master t WHERE name IN ({_WATCHED})
 
 
 class Written:
-    __slots__ = ("_db", "kept", "total")
+    __slots__ = ("_db", "is_behind", "kept", "total")
 
     def __init__(self, db: Connection) -> None:
         self._db = db
         self.total = 0
         self.kept = 0
         """The total before the running statement, whose rows SQLite takes back if it fails."""
+        self.is_behind = False
+        """Whether the triggers are those of an earlier schema."""
         sqlite3.Connection.create_function(db, _ADD, -1, self._add)
-        sqlite3.Connection.create_function(db, _FOLD, -1, lambda *values: crc32c(encode(values)))
+        self._define_fold()
 
     def _add(self, *values: object) -> None:
         # A CRC is linear, so in a plain sum the changes of two rows could cancel out. Those of cubes do not.
@@ -63,12 +65,18 @@ class Written:
                 self.kept = self.total
             yield item
 
+    # -- triggers -----------------------------------------------------------------------------------
+
     def watch(self, *, created: bool = False) -> None:
         """Give each table its triggers. If those that lack them were just ``created``, their rows count as written."""
         db = self._db
-        for (name,) in db.own(_WATCHED_SHADOWS).fetchall():  # A new virtual table can claim an older table's name.
-            self.unwatch(name)
-        for (name,) in db.own(_UNWATCHED).fetchall():
+        # A new virtual table can claim the name of an older table.
+        shadows, unwatched = db.own(_WATCHED_SHADOWS).fetchall(), db.own(_UNWATCHED).fetchall()
+        if created and (shadows or unwatched) and self._must_wait():
+            return
+        for (name,) in shadows:
+            self._unwatch(name)
+        for (name,) in unwatched:
             table, target = describe(db, name), f"main.{quoted(name)}"
             stored = _call(table, 1, "new", table.values)
             deleted = _call(table, 0, "old", tuple(part.column for part in table.key) or table.columns)
@@ -78,25 +86,54 @@ class Written:
             if created:
                 db.own(f"SELECT count({stored}) FROM {target} AS new{INTERNAL}").fetchall()
 
-    def unwatch(self, table: str | None) -> None:
-        """Drop the triggers of one table, or of all."""
+    def before_alter(self, table: str | None, *, drops_column: bool) -> bool:
+        """Drop the triggers of the table, or of all. Returns whether ``watch`` should make new ones afterwards."""
+        if not drops_column and self._must_wait():  # SQLite would not drop a column that a trigger uses.
+            return False
+        self._unwatch(table)
+        return True
+
+    def catch_up(self) -> None:
+        """Make the changes that had to wait. Call this when all cursors are closed."""
+        self.is_behind = False
+        self.watch(created=True)
+        self._unwatch(None)
+        self.watch()
+
+    def _must_wait(self) -> bool:
+        """A change of a temporary trigger can abort a statement whose rows the application is still reading."""
+        try:
+            self._define_fold()  # SQLite refuses to replace a function exactly while a statement is running.
+        except sqlite3.OperationalError:
+            self.is_behind = True
+        return self.is_behind
+
+    def _define_fold(self) -> None:
+        sqlite3.Connection.create_function(self._db, _FOLD, -1, lambda *values: crc32c(encode(values)))
+
+    def _unwatch(self, table: str | None) -> None:
         for (trigger,) in self._db.own(_TRIGGERS_OF, (table,)).fetchall():
             self._db.own(f"DROP TRIGGER temp.{trigger}")
 
 
 def _call(table: Table, kind: int, row: str, columns: tuple[str, ...]) -> str:
-    values = [_argument(f"{row}.{quoted(column)}") for column in columns]
-    if len(values) > VALUES_PER_CALL:
-        starts = range(0, len(values), VALUES_PER_CALL)
-        values = [f"{_FOLD}({', '.join(values[start : start + VALUES_PER_CALL])})" for start in starts]
+    values = []
+    for column in columns:
+        value = f"{row}.{quoted(column)}"
+        values.append(_arguments(value) if column in table.columns else value)
+    if len(values) > COLUMNS_PER_CALL:
+        starts = range(0, len(values), COLUMNS_PER_CALL)
+        values = [f"{_FOLD}({', '.join(values[start : start + COLUMNS_PER_CALL])})" for start in starts]
     return f"{_ADD}({crc32c(table.name.encode()) * 2 + kind}, {', '.join(values)})"
 
 
-def _argument(value: str) -> str:
-    """Text is passed as a blob, because Python would refuse invalid UTF-8, and stop at a zero byte."""
-    cases = (
-        f"WHEN '{kind}' THEN CASE WHEN {size} > {VALUE_BYTES_MAX} THEN '{kind[0]}' || {size} "
-        f"ELSE CAST('{kind[0]}' || {value} AS BLOB) END"
-        for kind, size in (("text", f"length(CAST({value} AS BLOB))"), ("blob", f"length({value})"))
+def _arguments(value: str) -> str:
+    """The value, and whether it is a blob. Text is passed as a blob too, because Python refuses invalid UTF-8.
+
+    Numbers sort before text, and text before blobs. Each mention of a column or function costs a call of the
+    authorizer whenever a statement is compiled, so there are few.
+    """
+    return (
+        f"CASE WHEN +{value} < '' THEN {value} WHEN length({value}) > {VALUE_LENGTH_MAX} THEN '' || length({value}) "
+        f"ELSE CAST({value} AS BLOB) END, +{value} >= x''"
     )
-    return f"CASE typeof({value}) {' '.join(cases)} ELSE {value} END"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import closing, contextmanager
 
 from fencepost import ApplyContext, SqliteMachine
@@ -57,3 +58,40 @@ def slices(machine):
         found.append((cursor, value))
         cursor = following
     return found
+
+
+def numbers(count):
+    """Begins a statement that can select ``i`` from ``n``."""
+    return f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})"
+
+
+DIFFERENT_VALUES = [
+    *(None, 0, 1, -1, 2**63 - 1, -(2**63), "", "1", "n", "a", "A", "a ", "a\0b", "a\0c", "é", b"", b"1", b"a", b"\xff"),
+    *(0.0, 1.0, 0.5, -0.5, 0.3, 0.1 + 0.2, 1e-5, 2.0**62, 2.0**63, 1e300, 5e-324, math.inf, -math.inf),
+    *(math.nextafter(edge, to) for edge in (2.0**-72, 2.0**-10, 1e-5, 1e-30, 2.0**62) for to in (0, math.inf)),
+    *(2.0**-72, 2.0**-10, 2.0**-11, math.nextafter(2.0**-11, 1), 2.0**-73, math.nextafter(2.0**-73, 1)),
+]
+WIDE = ", ".join(f"c{number}" for number in range(1999))
+EVERY_KIND = """CREATE TABLE plain (a, b REAL, c TEXT, d INTEGER, e NUMERIC, f AS (d + 1) STORED, g AS (round(b, 2)));
+CREATE TABLE "odd ""name"" {}" (_rowid_, "a b" PRIMARY KEY, _fencepost_c);
+CREATE TABLE "" (_rowid_, rowid, oid);
+CREATE TABLE keyed (a, b, c, PRIMARY KEY (a COLLATE NOCASE, b DESC)) WITHOUT ROWID;
+CREATE TABLE counted (k INTEGER PRIMARY KEY AUTOINCREMENT, v REFERENCES counted ON DELETE CASCADE);
+CREATE UNIQUE INDEX by_c ON plain (c, d + 1) WHERE d < 0;
+CREATE VIEW seen AS SELECT a + 1 FROM plain;
+CREATE TRIGGER fire AFTER DELETE ON keyed BEGIN INSERT INTO counted (v) VALUES (NULL); END;
+CREATE VIRTUAL TABLE texts USING fts5(body);
+CREATE VIRTUAL TABLE boxes USING rtree(k, low, high, +label);
+"""
+FILLING = [
+    """INSERT INTO plain SELECT column1, column1, CAST(x'ff0061' AS TEXT), column1, column1
+        FROM (VALUES (NULL), (1), (2.0), (-0.0), (0.1), ('7'), ('x'), (x'00'), (9007199254740993), (1e999))""",
+    'INSERT INTO "odd ""name"" {}" VALUES (1, 2, 3)',
+    'INSERT INTO "" VALUES (1, 2, 3)',
+    "INSERT INTO keyed VALUES ('a', 1, 0.25), ('A', 2, x''), ('b', 1, '')",
+    "UPDATE plain SET b = b / 3, a = zeroblob(3)",
+    "DELETE FROM keyed WHERE a = 'b'",
+    script("INSERT INTO texts VALUES ('a b'); INSERT INTO boxes VALUES (1, 2, 3.3, 'c'); DELETE FROM \"\""),
+    script("ALTER TABLE keyed ADD d REAL DEFAULT 1; ALTER TABLE keyed DROP c; UPDATE keyed SET b = b + 5"),
+    script("ALTER TABLE counted RENAME TO renamed; CREATE TABLE copied AS SELECT b, d + 1, 2.0 AS x FROM plain"),
+]
