@@ -251,14 +251,20 @@ def _size_of(value: str) -> str:
 
 
 def _text_of(value: str) -> str:
-    """Versions of SQLite print a float differently. So it is split into two integers, with arithmetic that is exact."""
+    """The value as text that is the same in every version of SQLite.
+
+    They print a float differently, so it is split into two integers, with arithmetic that is exact. That ignores the
+    sign of a zero. Older versions end a ``group_concat`` at a zero byte, so text that has one is written in hex.
+    """
     scale = 2**62
 
     def parts(number: str) -> str:
         return f"CAST({number} AS INT) || '.' || CAST(({number} - CAST({number} AS INT)) * {scale} AS INT)"
 
     return (
-        f"CASE typeof({value}) WHEN 'integer' THEN {value} WHEN 'text' THEN 't' || hex({value}) "
+        f"CASE typeof({value}) WHEN 'integer' THEN {value} WHEN 'text' THEN CASE "
+        f"WHEN instr(CAST({value} AS BLOB), x'00') THEN 't' || hex({value}) "
+        f"ELSE length(CAST({value} AS BLOB)) || 't' || {value} END "
         f"WHEN 'blob' THEN 'b' || hex({value}) WHEN 'null' THEN 'n' ELSE CASE "
         f"WHEN abs({value}) * 1024 >= 1 AND abs({value}) < {scale} OR {value} = 0 THEN {parts(value)} "
         f"WHEN abs({value}) < 1 AND abs({value}) * {scale} * 1024 >= 1 THEN 's' || {parts(f'({value} * {scale})')} "

@@ -50,17 +50,17 @@ def count(machine, table):
 
 SCANNED = [
     ("", "", 15896924279368199849),
-    ("", "00", 17239526712523396641),
-    ("boxes_rowid", "00", 11506493334954099889),
+    ("", "00", 12692831812270544917),
+    ("boxes_rowid", "00", 1516971604226853240),
     ("copied", "00", 14613193018469407467),
-    ("keyed", "00", 2885342967159491831),
+    ("keyed", "00", 7978061161963800801),
     ("keyed", "93ce8ea06d229292c3c4016192c20600", 4233140079057890656),
     ("keyed", "93ce8ea06d229292c3c4016192c2cb3fe000000000000000", 11311237375984685280),
     ('odd "name" {}', "00", 14632790492920872352),
-    ("plain", "00", 14738429689905678716),
+    ("plain", "00", 8189772808116308678),
     ("renamed", "00", 3723029255762549076),
-    ("sqlite_sequence", "00", 7336307706829302942),
-    ("texts_content", "00", 3497975807615263493),
+    ("sqlite_sequence", "00", 3998448678275138688),
+    ("texts_content", "00", 7825388413590698088),
 ]
 
 
@@ -182,7 +182,10 @@ def test_widest_table_is_covered(machine):
     assert tuple(slices(machine)) != after(machine, "UPDATE x SET last = 3 WHERE last = 2")
 
 
-@pytest.mark.parametrize("again", ["", "CREATE TABLE a (k PRIMARY KEY) WITHOUT ROWID", "CREATE VIEW a AS SELECT 1"])
+REBUILT = f"CREATE TABLE a (k PRIMARY KEY) WITHOUT ROWID; {numbers(3 * SLICE_ROWS)} INSERT INTO a SELECT i FROM n"
+
+
+@pytest.mark.parametrize("again", ["", REBUILT, "CREATE VIEW a AS SELECT 1"], ids=["dropped", "rebuilt", "view"])
 def test_pass_goes_on_after_its_table_is_gone(machine, again):
     batch(machine, f"CREATE TABLE a AS {numbers(SLICE_ROWS + 1)} SELECT i FROM n")
     _, _, (cursor, _), (following, _) = slices(machine)
