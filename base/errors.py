@@ -478,9 +478,17 @@ class FieldUnknown(CommandInvalid):
 
 
 class ProposalRejected(ClientError):
-    """A machine on disk rolled the command back. Raise it in ``apply``; ``propose`` then raises it too."""
+    """The machine has refused the command. Raise it in ``apply``, and ``propose`` raises it too."""
 
     code = "PROPOSAL_REJECTED"
+    outcome = Outcome.REFUSED
+    exit_code = 8
+
+
+class ProposalAbandoned(ClientError):
+    """``apply`` raised an exception, and the log records that no node applies the command. Nothing was changed."""
+
+    code = "PROPOSAL_ABANDONED"
     outcome = Outcome.REFUSED
     exit_code = 8
 

@@ -83,6 +83,11 @@ RUNS_LEVEL = 6
 RESUMED_LEVEL = 6
 """The log remembers when each resource's last pause has ended."""
 
+# -- level 7 ---------------------------------------------------------------------------------------
+
+VERDICTS_LEVEL = 7
+"""The log records the members' program, the outcomes of the machine's entries, and the entries that are abandoned."""
+
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 
 NEWEST_FIRST_LEVEL = 2

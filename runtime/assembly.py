@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from importlib import metadata
 
+import msgspec
+
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
 from ..api.handlers.commands import CommandCalls
@@ -43,8 +45,10 @@ from ..outbox.service.submissions import ClientService
 from ..outbox.state.on_end import MACHINE
 from ..outbox.status import Cause, ResourceStatus
 from ..raft.core.configuration import Configuration
+from ..raft.core.entry import EntryKind
 from ..raft.core.level import KnownLevels
 from ..raft.core.messages import NodeReport, Stalled
+from ..raft.node.apply.digests import Mismatch
 from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.budget import WorkQueue
 from ..raft.node.calls import require_leader
@@ -60,10 +64,8 @@ from .drill.permits import Drill
 from .drill.sources import guarded
 from .embedding.applying.endings import Deliveries, MachineResource
 from .embedding.hosts.interface import Site
-from .embedding.hosts.lag import LagWatch
 from .embedding.hosts.missing import ProposalGuard
-from .embedding.verdicts.gate import MachineVersions
-from .embedding.verdicts.stalling import StallWatch
+from .embedding.verdicts.court import Court
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
@@ -97,7 +99,9 @@ class WiredNode:
         self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
         staging = self.staging = staging_of(ports.machine)
-        self._recover(ports, loaded or load(ports, settings))
+        loaded = loaded or load(ports, settings)
+        older = loaded.recovered.older
+        self._recover(ports, loaded)
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
@@ -121,6 +125,7 @@ class WiredNode:
             has_machine=ports.machine is not None,
             machine_version=staging.applier.program.version if staging else 0,
             command_kinds=staging.applier.program.kinds if staging else (),
+            program=msgspec.msgpack.encode(staging.applier.program.abilities()) if staging else b"",
         )
         definitions = ports.definitions()
         self.runtime = ports.runtime()
@@ -162,7 +167,8 @@ class WiredNode:
             send=self.transport.send,
             while_loading=ports.while_loading,
         )
-        self.divergence = loop.divergence = DivergenceWatch(loop, self.transport.send)
+        self.divergence = loop.divergence = DivergenceWatch(loop, self.transport.send, self._gives_way)
+        loop.listen(Stalled, self.divergence.peer_stalled)
         self.events = RecentEvents(
             directory.node_id,
             self.clock.time_ns,
@@ -191,7 +197,6 @@ class WiredNode:
         self.service = self._service(ports)
         has_machine = self.identity.has_machine
         self._guard = ProposalGuard(self.raft, self.handover, has_machine, self.transport.identities.has_machine)
-        self.versions = MachineVersions(loop, staging, directory, self.transport, self.levels) if staging else None
         self.gate = Gate(loop, self.service, self.router, self.lease_machine)
         loop.observe(self.levels)
         loop.observe(instances)
@@ -208,7 +213,10 @@ class WiredNode:
             sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
         )
         loop.observe(self.sources)
-        stalls = StallWatch(loop, staging, self.transport, self.handover, ports.randomness) if staging else None
+        site = Site(loop, directory, self.snapshot_store, ports.runner)
+        court = self.court = (
+            Court(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
+        )
         nodes = NodeWatch(loop, self.transport, self._queries.own_facts)
         loop.listen(NodeReport, nodes.heard)
         loop.observe(nodes)
@@ -221,9 +229,7 @@ class WiredNode:
             cluster_id=directory.cluster_id,
             admission=self.service.admission,
             nodes=nodes,
-            stalled=lambda: (
-                {node: report.reason for node, report in sorted(stalls.reports().items())} if stalls else {}
-            ),
+            court=court,
             stall_after_ns=settings.stall_after_ns,
             amend=self.drill.amend,
         )
@@ -233,17 +239,21 @@ class WiredNode:
         listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
-        if staging and stalls:
-            loop.listen(Stalled, stalls.heard)
-            loop.observe(stalls)
-            if staging.keeps_files:
-                loop.observe(LagWatch(loop))
-            staging.start(Site(loop, directory, self.snapshot_store, ports.runner), self.machine.take)
+        if court is not None:
+            court.start(older.cluster_entries if older else (), self.machine.take)
         if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
             target.deliveries = Deliveries(loop, self.machine, self._writes.applier, self._admits, self.levels.require)
 
+    def _gives_way(self, outvoted: Mismatch) -> bool:
+        """A restart rebuilds every other state, but not the files of a machine on disk."""
+        if not (self.court and self.staging and self.staging.keeps_files and outvoted.kind == EntryKind.EMBEDDED):
+            return False
+        difference = f"its digest after entry {outvoted.index} is not that of {', '.join(outvoted.holders)}"
+        self.court.witness.give_way(outvoted.index, difference)
+        return True
+
     def _admits(self, proposal: bytes) -> bool:
-        return self._guard.admits(proposal) and (self.versions is None or self.versions.admits(proposal))
+        return self._guard.admits(proposal) and (self.court is None or self.court.gate.admits(proposal))
 
     @property
     def resources(self) -> dict[str, Resource]:
@@ -306,7 +316,7 @@ class WiredNode:
             configuration=ports.configuration_status,
             history=self.history.status,
             state_machine=self.identity.has_machine,
-            machine_version=lambda: self.versions.status() if self.versions else None,
+            machine_version=lambda: self.court.gate.status() if self.court else None,
             links=self._links,
             resources=effects.status,
             readiness=self.readiness,
@@ -434,5 +444,7 @@ class WiredNode:
             was_running, wait_s = is_running, RECORD_S
         self.service.stop_admitting()
         await self.sources.stamp_before_stop()
+        if self.court is not None:
+            await self.court.before_stop()
         if self.raft.configuration.voters != (self.identity.node_id,):
             await self.handover.hand_over(HAND_OVER_TIMEOUT_S)

@@ -26,6 +26,7 @@ from ..outbox.status import Finding, Severity
 from ..raft.core.events import RoleChange
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
+from .embedding.verdicts.court import Court
 from .node_watch import NodeWatch
 from .sources.coordinator import SourceCoordinator
 
@@ -55,7 +56,7 @@ class HealthMonitor(LoopObserver):
         cluster_id: str,
         admission: Admission,
         nodes: NodeWatch,
-        stalled: Callable[[], dict[str, str]],
+        court: Court | None,
         stall_after_ns: int,
         amend: Callable[[list[Finding]], list[Finding]],
     ) -> None:
@@ -66,7 +67,7 @@ class HealthMonitor(LoopObserver):
         self._effects = effects
         self._sources = sources
         self._history = history
-        self._stalled = stalled
+        self._court = court
         self._admission = admission
         self._nodes = nodes
         self._cluster_id = cluster_id
@@ -124,10 +125,12 @@ class HealthMonitor(LoopObserver):
             sources=sources,
             disagreements=[astuple(each) for each in messages.disagreements()],
             lost_effects=messages.lost_effects(),
-            stalled_nodes=self._stalled(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
         )
         self._nodes.add_to(facts)
+        if (court := self._court) is not None:
+            facts.stalled_nodes = {node: report.reason for node, report in sorted(court.stalls.reports().items())}
+            facts.machine, facts.machine_version = court.docket.record, court.gate.version
         return facts
 
     def _resource(self, name: str, now_ns: int) -> ResourceFacts:

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import replace
 from typing import Any
 
 from ..base.logs import get_logger
@@ -286,6 +287,8 @@ def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Setti
         chunk_bytes=configuration.snapshots.chunk_bytes,
         lease_reads=extensions.lease_reads,
     )
+    if staging and staging.applier.program.votes:  # A result waits for a follower, which must hear of the commit first.
+        options = replace(options, commit_notice_delay=0)
     return Settings(
         options=options,
         peer_address=dialable(configuration.node.advertise or configuration.node.peer),

@@ -44,8 +44,9 @@ class Cluster(Generic[M]):
     A cluster that is created under :func:`simulate` runs on the simulator instead.
 
     ``nodes`` is a number (``n1``, ``n2``, ...) or a list of names. ``machine`` and ``outbox`` are called at each start
-    of a node and return its state machine and its :class:`Outbox`. ``commands``, ``results``, ``retention`` and
-    ``lease_reads`` are passed to each :class:`Node`. Data is kept in ``folder``, by default a temporary one. With
+    of a node and return its state machine and its :class:`Outbox`. ``commands``, ``results``, ``retention``,
+    ``lease_reads``, ``on_error`` and ``hold_version``
+    are passed to each :class:`Node`. Data is kept in ``folder``, by default a temporary one. With
     ``http``, each node also serves the HTTP API. If ``machine`` has a required parameter, it gets the path
     ``folder/NAME.state``, for a state on disk. If ``outbox`` is an :class:`Outbox`, each node gets a copy of it.
 
@@ -74,6 +75,8 @@ class Cluster(Generic[M]):
         results: Codec[Any] | None = None,
         retention: Retention = DEFAULT_RETENTION,
         lease_reads: bool = False,
+        on_error: str | None = None,
+        hold_version: bool = False,
         folder: Path | str | None = None,
         http: bool = False,
         config: str | None = None,
@@ -95,7 +98,13 @@ class Cluster(Generic[M]):
         """The outbox of each node's latest start."""
         self.cluster_id = cluster_id
         self._machine, self._outbox = machine, outbox._copy if isinstance(outbox, Outbox) else outbox
-        self._options = {"commands": commands, "results": results, "retention": retention, "lease_reads": lease_reads}
+        self._options: dict[str, Any] = {
+            "commands": commands,
+            "results": results,
+            "retention": retention,
+            "lease_reads": lease_reads,
+        }
+        self._options |= {"on_error": on_error, "hold_version": hold_version}
         self._http, self._config, self._settings = http, config, {**_TIMING, **settings}
         self._held = contextlib.ExitStack()
         weakref.finalize(self, self._held.close)

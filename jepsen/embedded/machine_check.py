@@ -14,7 +14,7 @@ from typing import Any, TypeVar, overload
 
 from ...base.errors import ConfigurationError
 from ...runtime.embedding.applying.envelope import Envelope, encode_envelope, encode_version
-from ...runtime.embedding.applying.program import Program
+from ...runtime.embedding.applying.program import declared_version
 from ...runtime.embedding.codec import Codec, checked, codecs_of
 from ...runtime.embedding.hosts.memory.reuse import check_methods
 from ...runtime.embedding.protocols import ContextMachine, DiskStateMachine, StateMachine
@@ -121,7 +121,7 @@ def check_state_machine(
 def _entries(machine: Any, codec: Codec[Any], examples: list[Any], earlier: Mapping[int, Iterable[Any]]) -> list[bytes]:
     if not examples:
         raise ConfigurationError("check_state_machine needs at least one command")
-    newest = Program(machine, codec).version
+    newest = declared_version(machine)
     if unknown := [version for version in earlier if version not in range(1, newest)]:
         raise ConfigurationError(
             f"{unknown[0]!r} is not an earlier version of this machine, which has version {newest}"

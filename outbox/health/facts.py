@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ...raft.node.apply.verdicts import MachineRecord
 from ...raft.reports import Clocks, Pause
 from ..state.record import CommandRecord
 from ..status import STALL_AFTER_NS, Cause
@@ -187,6 +188,8 @@ class Facts:
     lost_effects: Mapping[str, Cause] = field(default_factory=dict)
     stalled_nodes: Mapping[str, str] = field(default_factory=dict)
     """The reason why a member applies no entries, by node."""
+    machine: MachineRecord = field(default_factory=MachineRecord)
+    machine_version: int = 1
     history_conflicts: Mapping[str, str] = field(default_factory=dict)
     """The reason why a node's history is not the cluster's, by node."""
     nodes: Sequence[NodeFacts] = ()

@@ -21,6 +21,7 @@ from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
 from ..status import WARNING_SHARE, Finding, Severity
 from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
+from .machine import of_machine
 from .nodes import of_nodes
 
 DEGRADED_SHARE = 0.05
@@ -45,7 +46,9 @@ _UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, def
 
 def assess(facts: Facts) -> list[Finding]:
     """All findings, the most severe first. Among equals, the one that explains most comes first."""
-    return by_severity([*known_causes(facts), *_stalls(facts), *_open_decisions(facts), *of_nodes(facts)])
+    return by_severity(
+        [*known_causes(facts), *_stalls(facts), *_open_decisions(facts), *of_machine(facts), *of_nodes(facts)]
+    )
 
 
 def by_severity(findings: list[Finding]) -> list[Finding]:

@@ -10,9 +10,10 @@ changes after that, so it is safe to read back, and no truncation reaches past t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from .entry import Entry
+from .entry import Entry, EntryKind
 
 ENTRIES_PER_MESSAGE_MAX = 1 << 14
 """The most entries in one AppendEntries. Empty entries never reach the byte limit, but could overflow a frame."""
@@ -32,6 +33,8 @@ class OlderEntries(NamedTuple):
     """The configuration entries among the entries left on disk."""
     sizes: list[tuple[int, int]]
     """(last index, payload bytes) for consecutive groups of entries, oldest first."""
+    cluster_entries: Sequence[Entry] = ()
+    """The entries of the kind ``CLUSTER`` among those left on disk."""
 
     def bytes_after(self, index: int) -> int:
         """The payload bytes after ``index``, rounded up to whole groups."""
@@ -154,11 +157,16 @@ class RaftLog:
             total += size
         return entries[offset : end + 1], total
 
-    def older(self, configurations: list[Entry], sizes: list[tuple[int, int]]) -> OlderEntries | None:
-        """Summarize the entries that are only on disk; None if there are none. The caller supplies the two lists."""
+    def older(self, noted: list[Entry], sizes: list[tuple[int, int]]) -> OlderEntries | None:
+        """Summarize the entries that are only on disk; None if there are none.
+
+        The caller supplies the sizes, and has ``noted`` the configurations and the cluster's entries.
+        """
         if self._shed_index == self._previous_index:
             return None
-        return OlderEntries(self._shed_index, self._shed_time_ns, self._runs[1:], configurations, sizes)
+        configurations = [entry for entry in noted if entry.kind == EntryKind.CONFIGURATION]
+        others = [entry for entry in noted if entry.kind == EntryKind.CLUSTER]
+        return OlderEntries(self._shed_index, self._shed_time_ns, self._runs[1:], configurations, sizes, others)
 
     def append(self, entries: list[Entry]) -> None:
         self._entries.extend(entries)

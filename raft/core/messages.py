@@ -167,6 +167,57 @@ class Stalled(NamedTuple):
         return 0
 
 
+class Ballot(NamedTuple):
+    """What has become of the entries on the sender's state machine, for the leader. Handled outside the core."""
+
+    after: int
+    applied: int
+    staged: int
+    marks: dict[int, int]
+    """By log index, for the machine's entries from behind ``after`` up to ``staged``."""
+    firm: bool
+    """Whether an independent majority has settled those of them that are applied."""
+    votes: bool
+    able: bool
+    """Whether the sender will stage more entries."""
+    build: str
+    source: str
+    """The node of which the sender's state is a copy, until a scan has confirmed it."""
+    copied_at: int
+    failed_index: int
+    """The entry that the sender cannot apply, or 0. The next three fields describe it."""
+    failed_version: int
+    error: str
+    """Empty for an entry in ``skip_entries``."""
+    abandons: bool
+    differs_at: int
+    """Where the sender's state was found to be wrong, or 0. The next two fields describe that."""
+    difference: str
+    disputes: bool
+
+    @property
+    def term(self) -> int:
+        return 0
+
+
+class Outcomes(NamedTuple):
+    """The leader has settled the entries from behind ``after`` up to ``through``. Handled outside the core."""
+
+    after: int
+    known_after: int
+    """``marks`` says nothing about the entries up to this one."""
+    through: int
+    marks: dict[int, int]
+    build: str
+    firm: bool
+    read_index: int
+    """The verdicts on which this rests are in the log up to this index."""
+
+    @property
+    def term(self) -> int:
+        return 0
+
+
 class NodeReport(NamedTuple):
     """What the sender knows of its own health, for the findings of its peers. Handled outside the core."""
 
@@ -213,6 +264,8 @@ Message = (
     | ReadIndexResponse
     | StateDigest
     | Stalled
+    | Ballot
+    | Outcomes
     | NodeReport
     | ClockQuery
     | ClockReading

@@ -37,7 +37,7 @@ from ..core.events import (
     Transition,
     Unreachable,
 )
-from ..core.messages import ClockQuery, ClockReading, Message, NodeReport, Stalled, StateDigest
+from ..core.messages import Ballot, ClockQuery, ClockReading, Message, NodeReport, Outcomes, Stalled, StateDigest
 from ..core.step import Raft
 from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
@@ -84,7 +84,9 @@ class RaftLoop:
         self.divergence: DivergenceWatch | None = None
         self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
         """Disconnects a peer, and gives it the error when it reconnects."""
-        self._listeners: dict[type, list[Callable[[str, Any], None]]] = {Stalled: [], NodeReport: []}
+        self._listeners: dict[type, list[Callable[[str, Any], None]]] = {
+            kind: [] for kind in (Stalled, Ballot, Outcomes, NodeReport)
+        }
         self.outcomes_awaited: Callable[[], bool] = lambda: True
         """Whether any client waits for a command to finish."""
         self.stopped = False

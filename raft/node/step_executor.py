@@ -92,6 +92,8 @@ class StepExecutor:
             self._move_chunks(actions)
         if actions.restore is not None:
             self._restore(actions.restore)
+        if actions.apply_to and self._applier.staging is not None:
+            self._applier.staging.look_ahead(actions.apply_to)
         if actions.apply_to and self._may_postpone(actions):
             self.postponed = actions.apply_to
         elif actions.apply_to:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, Generic, TypeVar, overload
+from typing import IO, Any, Generic, Literal, TypeVar, overload
 from uuid import UUID
 
 from ...api.cluster import TransferLeader
@@ -30,6 +30,7 @@ from ..config.extensions import Extensions, Platform, own_thread
 from ..process.starting import Patience
 from .applying.applier import ProposalApplier
 from .applying.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
+from .applying.program import Policy
 from .calls.durations import optional_seconds
 from .calls.following import follow
 from .calls.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
@@ -90,7 +91,9 @@ class Node(Generic[C, R]):
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
         retention: Retention = ...,
+        on_error: Literal["abandon", "stop"] | None = None,
         skip_entries: Collection[int] = (),
+        hold_version: bool = False,
         lease_reads: bool = False,
         start_wait_s: Duration | None = ...,
     ) -> None: ...
@@ -104,14 +107,20 @@ class Node(Generic[C, R]):
         commands: Codec[C] | None = None,
         results: Codec[R] | None = None,
         retention: Retention = DEFAULT_RETENTION,
+        on_error: Literal["abandon", "stop"] | None = None,
         skip_entries: Collection[int] = (),
+        hold_version: bool = False,
         lease_reads: bool = False,
         start_wait_s: Duration | None = None,
     ) -> None:
         """``lease_reads`` allows ``consistency="lease"`` reads without a quorum round trip. Use the same value on every
-        node (docs/guarantees.md). ``skip_entries`` are the log indexes of commands that stopped the cluster and must
-        not be applied; it must also be the same on every node. The start waits ten seconds, or ``start_wait_s``, for a
+        node (docs/guarantees.md). The start waits ten seconds, or ``start_wait_s``, for a
         directory or port that is still taken, and for a secret or certificate. Raises :class:`ConfigurationError`.
+
+        ``on_error`` says what follows an exception in ``apply`` or a migration. A :class:`SqliteMachine` abandons that
+        entry by default. Other machines stop by default, and are rebuilt if they abandon one. ``skip_entries`` are the
+        log indexes of commands to abandon without trying them; give it to every node. With ``hold_version``, the
+        machine's version rises only on ``fencepost machine upgrade``.
         """
         self._configuration = configuration_of(settings)
         self._retention = checked_retention(retention)
@@ -124,11 +133,14 @@ class Node(Generic[C, R]):
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
+            policy = Policy(on_error, skip_entries, hold_version)
             if isinstance(machine, DiskStateMachine):
-                applier = ProposalApplier(machine, self._commands, self._results, skip_entries)
+                applier = ProposalApplier(machine, self._commands, self._results, policy)
                 self._host = DiskHost(DiskState(machine, applier))
             else:
-                self._host = MemoryHost(EmbeddedMachine(machine, self._commands, self._results, skip_entries))
+                self._host = MemoryHost(
+                    EmbeddedMachine(machine, self._commands, self._results, policy), self._initial_state
+                )
             self._machine = self._host.applier
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
@@ -194,6 +206,8 @@ class Node(Generic[C, R]):
             async with self._starting:
                 if in_memory and self._use:
                     await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
+                    if in_memory.program.abandons:
+                        self._initial_state()
                 make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
@@ -206,6 +220,14 @@ class Node(Generic[C, R]):
             await self.close(hand_over=False)
             raise
         return self
+
+    def _initial_state(self) -> Iterable[bytes]:
+        if self._use is None or self._use.saved is None or self._use.initial is None:
+            raise ConfigurationError(
+                f"{type(self._user_machine).__name__} cannot be rebuilt, because it gives no snapshot",
+                next_step='correct its snapshot(), or pass on_error="stop"',
+            )
+        return self._use.saved.chunks()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -235,7 +257,7 @@ class Node(Generic[C, R]):
             use, self._use = self._use, None
             if use is not None and self._machine is not None:
                 # If ``apply`` raised, the applied count did not rise, but the machine's state may still have changed.
-                raised = running is not None and bool(running.failure or running.server.applier.stalled)
+                raised = running is not None and bool(running.failure or running.server.applier.condition.reason)
                 use.release(changed=raised or self._machine.applied > 0 or self._machine.version > 1)
 
     @on_owner_loop
@@ -276,7 +298,8 @@ class Node(Generic[C, R]):
 
         Raises :class:`CommandInvalid`, :class:`OperationIdReused` or :class:`OperationIdExpired` (refused);
         :class:`NoLeader`, :class:`Busy` or :class:`LeadershipLost` (not applied, safe to retry);
-        :class:`OutcomeUnknown`; :class:`ResultLost`; :class:`ProposalRejected`; or the error that stopped the node.
+        :class:`OutcomeUnknown`; :class:`ResultLost`; :class:`ProposalRejected`; :class:`ProposalAbandoned`;
+        or the error that stopped the node.
         """
         running = self._running
         if self._machine is None:
@@ -469,7 +492,7 @@ class Node(Generic[C, R]):
         raft = loop.raft
         described = running.server.effects.status()
         age_ns = loop.stale_read_age_ns()
-        machine = running.server.versions.status() if running.server.versions else MachineVersion(1, 1, 1)
+        machine = running.server.court.gate.status() if running.server.court else MachineVersion(1, 1, 1)
         return NodeStatus(
             node_id=raft.node_id,
             role="stopped" if stopped else raft.role.value,

@@ -12,6 +12,7 @@ import msgspec
 
 from ...base.errors import StorageError
 from ...outbox.state.codec import Enqueued
+from ...outbox.state.enqueued import default_id
 
 C_contra = TypeVar("C_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
@@ -40,6 +41,11 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
         enqueued, own["enqueued"] = own.get("enqueued") or (), None
         return enqueued
 
+    def _default_id(self, number: int) -> str:
+        """An ending gives its commands the same ids each time that it is repeated."""
+        origin = self.__dict__.get("origin")
+        return f"{origin}-{number}" if origin else default_id(self.index, self.time_ns, number)
+
     def _continuing(self, earlier: Sequence[Enqueued]) -> ApplyContext:
         """One entry can run several migrations, whose commands are numbered together."""
         self.__dict__["enqueued"] = list(earlier)
@@ -49,8 +55,9 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
 class StateMachine(Protocol[C_contra, R_co]):
     """Application state in memory, replicated by applying the same commands in the same order on every node.
 
-    The methods are called on the node's loop. An exception from ``apply`` stops every node at that entry, so return
-    application errors as results. ``apply`` may also take ``(context, command)``, with an :class:`ApplyContext`.
+    The methods are called on the node's loop. To refuse a command, raise :class:`ProposalRejected` before
+    changing anything. Any other exception stops every node, unless ``on_error`` says otherwise.
+    ``apply`` may also take ``(context, command)``, with an :class:`ApplyContext`.
     """
 
     def apply(self, index: int, term: int, command: C_contra) -> R_co:
@@ -101,6 +108,11 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
     """
 
     _disk_errors: tuple[type[Exception], ...] = (StorageError, OSError)
+    _undoes = False
+    """Whether a command that raises leaves the batch as it was."""
+    _compares = False
+    """Whether the machine has ``_written`` and ``_scan``, as ``SqliteMachine`` does."""
+    _library = ""
 
     @abstractmethod
     def open(self) -> Iterable[bytes]:

@@ -117,8 +117,8 @@ def _machine(out: _Scrape, node: WiredNode) -> None:
     supported = out.gauge("machine_version_supported", "The version of this program's state machine.")
     held = out.gauge("machine_version_held_back", "1 for each member, or `feature level`, that holds the version back.")
     stalled = out.gauge("applying_stalled", "1 while an embedded state machine cannot apply the log.")
-    if node.versions is not None:
-        status = node.versions.status()
+    if node.court is not None:
+        status = node.court.gate.status()
         version.add(status.version)
         supported.add(status.supported)
         for member in status.held_back_by:

@@ -50,6 +50,7 @@ _NAMES_BY_MODULE = {
         "OperationIdReused",
         "Outcome",
         "OutcomeUnknown",
+        "ProposalAbandoned",
         "ProposalRejected",
         "ResourceUnavailable",
         "ResultLost",

@@ -37,6 +37,7 @@ from .base.errors import (
     OperationIdReused as OperationIdReused,
     Outcome as Outcome,
     OutcomeUnknown as OutcomeUnknown,
+    ProposalAbandoned as ProposalAbandoned,
     ProposalRejected as ProposalRejected,
     ResourceUnavailable as ResourceUnavailable,
     ResultLost as ResultLost,

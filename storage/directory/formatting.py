@@ -40,6 +40,7 @@ RECOVERING = "recovering"
 BOOT = "boot"
 INSTANCES = "instances"
 INITIAL_STATE = "initial-state"
+MACHINE_STANDING = "machine"
 LOG = "log"
 SNAPSHOTS = "snapshots"
 

@@ -43,6 +43,7 @@ from .formatting import (
     INSTANCES,
     LOCK,
     LOG,
+    MACHINE_STANDING,
     RECOVERING,
     RESTORING,
     SNAPSHOTS,
@@ -59,7 +60,20 @@ from .formatting import (
 from .reserve import RESERVE, RESERVE_BYTES, Reserve
 
 _OURS = frozenset(
-    {LOCK, IDENTITY, FORMATTING, RESTORING, RECOVERING, BOOT, INSTANCES, INITIAL_STATE, LOG, SNAPSHOTS, RESERVE}
+    {
+        LOCK,
+        IDENTITY,
+        FORMATTING,
+        RESTORING,
+        RECOVERING,
+        BOOT,
+        INSTANCES,
+        INITIAL_STATE,
+        MACHINE_STANDING,
+        LOG,
+        SNAPSHOTS,
+        RESERVE,
+    }
 )
 _FOREIGN_ALLOWED = frozenset({"lost+found"})
 """A fresh file system mounted as the data directory is as good as an empty directory."""

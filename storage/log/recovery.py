@@ -108,7 +108,7 @@ class Replay:
         self.tracker = LogStateTracker(state, number)
         self.sealed = True
         self._window = window
-        self._configurations: list[Entry] = []
+        self._noted: list[Entry] = []
         self._sizes: list[tuple[int, int]] = []
 
     @property
@@ -156,7 +156,7 @@ class Replay:
         window = self._window
         gone = self.log.shed(self.tracker.commit_index, window.entries, window.payload_bytes)
         if gone:
-            self._configurations += [entry for entry in gone if entry.kind == EntryKind.CONFIGURATION]
+            self._noted += [entry for entry in gone if entry.kind in (EntryKind.CONFIGURATION, EntryKind.CLUSTER)]
             self._sizes.append((gone[-1].index, sum([len(entry.data) for entry in gone])))
 
     def _write(self, write: Any, point: IndexPoint) -> None:
@@ -209,7 +209,7 @@ class Replay:
         if _number(last_index) < self.tracker.commit_index:
             raise _Invalid(f"it resets to index {last_index}, but the commit index is {self.tracker.commit_index}")
         self.log.reset(last_index, _number(last_term), 0)
-        self._configurations, self._sizes = [], []
+        self._noted, self._sizes = [], []
         self.tracker.reset(last_index, last_term)
 
     def _append(self, rows: tuple[Any, ...]) -> None:
@@ -248,7 +248,7 @@ class Replay:
             torn_bytes,
             tracker.previous_index,
             tracker.previous_term,
-            log.older(self._configurations, self._sizes),
+            log.older(self._noted, self._sizes),
         )
 
     def start_state(self) -> HardState:

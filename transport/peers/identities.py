@@ -67,6 +67,10 @@ class PeerIdentities:
         """For each peer: whether it ran with an application's state machine at its latest handshake."""
         self.machine_versions: dict[str, int] = {}
         """For each peer: ``machine_version`` of its latest handshake."""
+        self.programs: dict[str, bytes] = {}
+        """For each peer: ``program`` of its latest handshake."""
+        self.handshakes = 0
+        """How many handshakes have been accepted, so that what follows from them can be kept until the next."""
         self.lacking_kinds: dict[str, set[str]] = {}
         """The peers whose latest handshake lacked some of this node's kinds of command, with those kinds."""
 
@@ -137,6 +141,8 @@ class PeerIdentities:
         self._remember(peer.node_id, peer.instance_id)
         self.has_machine[peer.node_id] = not peer.no_machine
         self.machine_versions[peer.node_id] = peer.machine_version
+        self.programs[peer.node_id] = peer.program
+        self.handshakes += 1
         self.lacking_kinds.pop(peer.node_id, None)
         if peer.command_kinds and (lacking := {*self._node.command_kinds} - {*peer.command_kinds}):
             self.lacking_kinds[peer.node_id] = lacking

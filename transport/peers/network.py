@@ -213,6 +213,9 @@ class PeerTransport:
             peer: link.status()._replace(client_address=self.client_address(peer)) for peer, link in self._links.items()
         }
 
+    def is_connected(self, peer: str) -> bool:
+        return (link := self._links.get(peer)) is not None and link.connection is not None
+
     def client_address(self, peer: str) -> str:
         """Where clients reach ``peer``, which may be this node. Empty when unknown; never a wildcard."""
         if peer == self.node.node_id:

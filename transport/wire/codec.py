@@ -59,6 +59,9 @@ class FrameType(IntEnum):
     REPLY_ERROR = 37
     NODE_REPORT = 38
     """Sent only to peers that announced ``reports``."""
+    BALLOT = 39
+    OUTCOMES = 40
+    """These two are sent from feature level 7."""
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -118,6 +121,8 @@ class Hello(msgspec.Struct, frozen=True):
     """The caller whose requests a node forwards. Accepted only with a node's certificate."""
     drills: bool = False
     """Whether a peer knows what a drill may not do."""
+    program: bytes = b""
+    """What else a peer's state machine can do (``runtime/embedding/applying/program.py``)."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
@@ -151,6 +156,7 @@ class Welcome(msgspec.Struct, frozen=True):
     command_kinds: tuple[str, ...] = ()
     reports: bool = False
     drills: bool = False
+    program: bytes = b""
 
 
 class ErrorBody(msgspec.Struct, frozen=True):
@@ -208,6 +214,8 @@ _MESSAGE_TYPES: dict[type[Any], FrameType] = {
     messages.ClockQuery: FrameType.CLOCK_QUERY,
     messages.ClockReading: FrameType.CLOCK_READING,
     messages.Stalled: FrameType.STALLED,
+    messages.Ballot: FrameType.BALLOT,
+    messages.Outcomes: FrameType.OUTCOMES,
     messages.NodeReport: FrameType.NODE_REPORT,
     messages.SnapshotWanted: FrameType.SNAPSHOT_WANTED,
 }

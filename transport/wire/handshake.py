@@ -81,6 +81,7 @@ class LocalNode(NamedTuple):
     """Whether the node runs with an application's state machine."""
     machine_version: int = 0
     command_kinds: tuple[str, ...] = ()
+    program: bytes = b""
     """See :class:`~.codec.Hello`."""
 
     @property
@@ -123,6 +124,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         no_machine=not local.has_machine,
         machine_version=local.machine_version,
         command_kinds=local.command_kinds,
+        program=local.program,
     )
 
 

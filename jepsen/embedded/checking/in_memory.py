@@ -22,6 +22,7 @@ class _Run:
         self._machine = make_machine(script.make, Path(tempfile.mkdtemp(dir=root), "state"))
         commands, self._results = script.codecs(self._machine)
         self.adapter = EmbeddedMachine(self._machine, commands, self._results)
+        self.adapter.rejects = False  # The check looks at the cause of a rejection.
         self.position = 0
         self.advance(position)
 

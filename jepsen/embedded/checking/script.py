@@ -87,7 +87,7 @@ class Script:
             # A statement that a machine may never run, such as one with random(), is rejected too. That is no answer
             # of the application's.
             is_forbidden = isinstance(error.__cause__, sqlite3.NotSupportedError)
-            if isinstance(error, ProposalRejected) and self.on_disk and not (is_forbidden or self._migration(number)):
+            if isinstance(error, ProposalRejected) and not (is_forbidden or self._migration(number)):
                 return {REJECTED: repr(error.message)}
             raise StateMachineFaulty(f"{self.name(number)} raised {error!r}") from error
         raise StateMachineFaulty(f"{self.name(number)} was applied, but {verdict.detail}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ....raft.core import install_snapshot, snapshot
 from ....runtime.embedding.applying.applier import ProposalApplier
 from ....runtime.embedding.hosts.disk.state import DiskState
-from ....runtime.embedding.verdicts.gate import MachineVersions
+from ....runtime.embedding.verdicts.gate import ProgramGate
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")
@@ -58,12 +58,12 @@ MUTANTS = (
     _mutant(
         "subscribers get rejected commands",
         ProposalApplier.was_applied,
-        "if self.on_disk or ",
-        "if ",
+        "        return self._was_tracked_as_applied(index)",
+        "        return True",
     ),
     _mutant(
         "the version rises before every member has it",
-        MachineVersions._common_version,
+        ProgramGate.common_version,
         "lowest = min(",
         "lowest = max(",
     ),

@@ -83,6 +83,9 @@ class SimTransport:
             for peer, link in self._links.items()
         }
 
+    def is_connected(self, peer: str) -> bool:
+        return peer in self._links and self._links[peer].up
+
     def client_address(self, peer: str) -> str:
         return self._client_addresses.get(peer, "")
 

@@ -94,7 +94,7 @@ class SimDriver(Staging):
             value, index, error = answer.result()
             reply(Register(value, read=Read(request.consistency, index, None)), error)
 
-        def confirmed(_: None, error: BaseException | None) -> None:
+        def confirmed(_: object, error: BaseException | None) -> None:
             if error is not None:
                 reply(None, error)
 

@@ -24,7 +24,6 @@ class DiskModel(Registers):
         self._state = Rows(ANY_VERSION)
         self.values = self._state.registers.values
         self.embedded = ProposalApplier[str, str](self._state, TEXT, TEXT)  # type: ignore[arg-type]  # Only applied to.
-        self.embedded.rejects = True
         self.to_outbox: Callable[[Sequence[Enqueued]], None] = lambda enqueued: None
 
     @property

@@ -119,7 +119,9 @@ class ApplyBacklog:
 
     def _stage(self, staging: StagingMachine) -> None:
         first = staging.staged_index + 1
-        if not (staging.busy or self._applier.stalled) and (entries := self._next(first, self._limit())):
+        if staging.busy or (self._awaiting_rest and staging.staged_index > self._applier.last_applied):
+            return
+        if entries := self._next(first, min(self._limit(), staging.limit())):
             to_point = -first % self._applier.point_entries + 1
             staging.stage(entries[:to_point], ends_at_point=len(entries) >= to_point)
 
@@ -178,7 +180,7 @@ class ApplyBacklog:
         first, self._reading_from = self._reading_from, 0
         if self._loop.stopped:
             return
-        if not entries and first == self._progress()[self._staging is not None] + 1:
+        if not entries and first == self._applier.last_applied + 1:
             raise AssertionError(f"entry {first} is compacted, but the applied index is {self._applier.last_applied}")
         if entries and (not self._ready or first == self._ready[-1].index + 1):
             self._ready += entries  # If a snapshot has replaced the state during the read, ``_next`` drops them.

@@ -13,6 +13,7 @@ from ...core.entry import Entry
 from ...core.level import FIRST_VERSIONS, check_supported
 from ...reports import Pause
 from .counterparts import Counterpart, SetCounterpart
+from .verdicts import MachineRecord, Verdict, record_after
 
 TOKENS_MAX = 10_000
 
@@ -58,7 +59,9 @@ class SetPause(msgspec.Struct, frozen=True, tag="pause"):
     note: str
 
 
-ClusterChange = RaiseLevel | Instances | CreateToken | RevokeToken | RevokeCertificate | SetPause | SetCounterpart
+ClusterChange = (
+    RaiseLevel | Instances | CreateToken | RevokeToken | RevokeCertificate | SetPause | SetCounterpart | Verdict
+)
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -88,6 +91,7 @@ class ClusterState(_Level):
     counterparts: dict[str, Counterpart] | msgspec.UnsetType = msgspec.UNSET
     resumed: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
     """When each resource's last pause ended, from ``RESUMED_LEVEL`` on."""
+    machine: MachineRecord | msgspec.UnsetType = msgspec.UNSET
 
 
 encode_change = msgspec.json.Encoder().encode
@@ -117,7 +121,7 @@ class ClusterMachine:
     def __init__(self) -> None:
         self.state = ClusterState()
         self.changes = 0
-        """A local counter, not replicated, that rises whenever more than the counterparts may have changed."""
+        """A local counter that rises whenever more than the counterparts and verdicts may have changed."""
         self.resumed_ns: dict[str, int] = {}
         """When each resource's last pause ended. This includes the pauses of earlier levels that this node has seen."""
         self._digest = (-1, b"")
@@ -133,6 +137,10 @@ class ClusterMachine:
     @property
     def counterparts(self) -> dict[str, Counterpart]:
         return self.state.counterparts or {}
+
+    @property
+    def machine(self) -> MachineRecord:
+        return self.state.machine or MachineRecord()
 
     def instances(self, incarnation: int) -> dict[str, str]:
         """The instance ids that this incarnation has recorded, by node id."""
@@ -154,6 +162,9 @@ class ClusterMachine:
             if change.term == entry.term:
                 state.counterparts, self._digest = self.counterparts | {change.key: change.record}, (-1, b"")
             return change.term == entry.term
+        if isinstance(change, Verdict):
+            state.machine, self._digest = record_after(self.machine, change, entry), (-1, b"")
+            return True
         self.changes += 1
         match change:
             case RaiseLevel(level, needs, instances) if level > state.level:

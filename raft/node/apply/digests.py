@@ -89,6 +89,11 @@ class DigestLedger:
         self._told.clear()
         self.compared.clear()
 
+    def forget_peer(self, node: str) -> None:
+        self.compared.pop(node, None)
+        for digests in self._others.values():
+            digests.pop(node, None)
+
     def _judge(self, index: int) -> list[Mismatch]:
         known = self._own.get(index)
         if known is None:

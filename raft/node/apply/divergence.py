@@ -13,7 +13,7 @@ from ....base.errors import StateDiverged
 from ....base.logs import get_logger
 from ....base.units import SECOND
 from ...core.entry import Entry, Snapshot
-from ...core.messages import MachineDigest, Message, StateDigest
+from ...core.messages import MachineDigest, Message, Stalled, StateDigest
 from ..handle import LoopHandle
 from ..observers import LoopObserver
 from .digests import DigestLedger, Digests, DigestVerdict, Mismatch
@@ -27,7 +27,11 @@ REPEAT_NS = 5 * SECOND
 class DivergenceWatch(LoopObserver):
     """A :class:`~.observers.LoopObserver`. ``send(to, message)`` hands a message to the transport."""
 
-    def __init__(self, loop: LoopHandle, send: Callable[[str, Message], None]) -> None:
+    def __init__(
+        self, loop: LoopHandle, send: Callable[[str, Message], None], gives_way: Callable[[Mismatch], bool]
+    ) -> None:
+        """``gives_way`` is asked when this node is outvoted, and says whether it fetches a copy instead of stopping."""
+        self._gives_way = gives_way
         self._loop = loop
         self._send = send
         self.ledger = DigestLedger(loop.raft.node_id)
@@ -60,6 +64,11 @@ class DivergenceWatch(LoopObserver):
         with suppress(StateDiverged):  # If StateDiverged is raised here, the node has already been stopped.
             self._judge(self.ledger.heard(source, message.index, theirs))
 
+    def peer_stalled(self, source: str, report: Stalled) -> None:
+        """A member that waits for a copy no longer has the state with which this node was compared."""
+        if report.reason:
+            self.ledger.forget_peer(source)
+
     def differs_from(self) -> list[str]:
         """The members whose state differed from this node's when the two were last compared."""
         compared = self.ledger.compared
@@ -87,6 +96,9 @@ class DivergenceWatch(LoopObserver):
                     next_step="fencepost explain STATE_DIVERGED",
                 )
                 continue
+            if self._gives_way(finding):
+                self.ledger.forget()
+                return
             error = StateDiverged(
                 f"after entry {index} the state of node {self._loop.raft.node_id} has the digest {finding.own.hex()}, "
                 f"and a majority of the voters ({holders}) has {finding.other.hex()} (machine of entry kind "

@@ -56,6 +56,12 @@ class StagingMachine(Protocol):
     entry_ns: float
     """How long staging one entry on a thread has recently taken."""
 
+    def look_ahead(self, index: int) -> None:
+        """The entries up to ``index`` are committed, and the new ones among them are still in memory."""
+
+    def limit(self) -> int:
+        """The last index that may be staged now."""
+
     def stage(self, entries: list[Entry], *, ends_at_point: bool) -> None:
         """Stage some of these entries, of any kinds. At a point, the state's digest will be asked for."""
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import hashlib
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageCorrupt, StorageError
 from ....base.logs import get_logger
@@ -16,6 +16,7 @@ from ....base.values import encodable
 from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
+from ....raft.node.apply.verdicts import Abandoned, Scan
 from ..codec import Codec, dropped_fields, fields_of
 from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
@@ -33,7 +34,7 @@ from .envelope import (
     unwrap,
 )
 from .feeding import Feeds
-from .program import Program
+from .program import RULES_VERSION, Policy, Program
 from .snapshot_head import Head
 
 _LOG = get_logger("fencepost.embedding")
@@ -51,8 +52,8 @@ WARN_EVERY_NS = 60 * SECOND
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
 _SKIPPED = "listed in skip_entries"
+_USUAL = Policy()
 _DIGEST = struct.Struct(">BQQQQ")
-_DIGEST_VERSION = 1
 
 
 WITHOUT_RESULT: Executed = (APPLIED, b"", "")
@@ -62,17 +63,39 @@ SKIPPED: Executed = (int(Status.INVALID), b"", "")
 class CannotApply(Exception):
     """The machine cannot apply an entry that other nodes may be able to."""
 
-    def __init__(self, reason: str, index: int, *, is_command: bool) -> None:
-        """Raise it from the error that is to stop the node if the entry fails everywhere."""
+    def __init__(
+        self, reason: str, index: int, error: str, *, version: int = 0, is_clean: bool, copy_helps: bool = True
+    ) -> None:
+        """Raise it from the error that is to stop the node if the entry fails everywhere.
+
+        ``error`` is for the caller, and empty for an entry in ``skip_entries``. ``version`` is that of a migration.
+        ``is_clean`` says that the state holds no part of the entry.
+        """
         super().__init__(reason)
-        self.index, self.is_command = index, is_command
+        self.index, self.error, self.version = index, error, version
+        self.is_clean, self.copy_helps = is_clean, copy_helps
+
+
+class Orders(NamedTuple):
+    """What the log says about the entries that are applied next."""
+
+    rules: int = 0
+    votes: bool = False
+    abandoned: Mapping[int, Abandoned] = {}
+    premature: Collection[int] = ()
+    """The ``skip_entries`` that were meant for another incarnation."""
+    scans: Mapping[int, Scan] = {}
+    is_silent: Callable[[int], bool] = lambda index: False
+    """Whether an entry has enqueued nothing when the cluster first applied it."""
+    is_copy: bool = False
+    """Whether the state is a copy, which must not count beside its source."""
 
 
 class ProposalApplier(Generic[C, R]):
     """Decodes, deduplicates and applies proposals."""
 
     def __init__(
-        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], skipped: Collection[int] = ()
+        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], policy: Policy = _USUAL
     ) -> None:
         self._machine: Any = machine
         self.name = type(machine).__name__
@@ -83,11 +106,11 @@ class ProposalApplier(Generic[C, R]):
             machine._disk_errors if isinstance(machine, DiskStateMachine) else (StorageError,)
         )
         """The exceptions from ``apply`` that do not mean that the program fails on the command."""
-        self.rejects = self.on_disk
+        self.rejects = True
         """Whether :class:`ProposalRejected` is an answer, and not a failure."""
         self._takes_context = takes_context(machine)
         self.commands = commands
-        self.program = Program(machine, commands)
+        self.program = Program(machine, commands, results, policy)
         self._results = results
         self.ids = Ids()
         self.applied = 0
@@ -104,7 +127,18 @@ class ProposalApplier(Generic[C, R]):
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
-        self._skipped = frozenset(skipped)
+        self._digest_version = (
+            1
+            if (getattr(machine, "_digest", self._user_digest) if self.program.undoes else self._user_digest) is None
+            else 2
+        )
+        """Digests with and without the application's part are not compared, so that it can be added node by node."""
+        self.orders = Orders()
+        self.skip_entries = frozenset(policy.skip_entries)
+        self.skipped_locally = frozenset[int]()
+        """Those of them that were skipped before the log could record that."""
+        self._undone: list[int] = []
+        """For a machine in memory, as ``Head.undone``."""
         self._warn_at_ns = 0
         self._has_fields = fields_of(commands) is not None
         self._tracked_from = 0
@@ -157,7 +191,7 @@ class ProposalApplier(Generic[C, R]):
         if envelope is not None and envelope.operation_id and (version := decode_version(entry.data)) is not None:
             self._raise_version(entry, version, recalled)
             return b""
-        if envelope is None or ((recalled or self._skipped) and self._skips(entry, recalled)):
+        if envelope is None or ((recalled or not self.orders.rules) and self._skips(entry, recalled)):
             detail = "not proposed by an embedded node" if envelope is None else _SKIPPED
             _LOG.warning("entry_ignored", index=entry.index, reason=detail)
             return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
@@ -176,7 +210,7 @@ class ProposalApplier(Generic[C, R]):
             return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
         status, result, detail = self._apply(entry, envelope, recalled)
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
-        self.ids.remember(record, envelope.retention)
+        self.ids.remember(record, envelope.retention, keeps_ids=self.orders.rules > 0)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
 
     def _deliver(self, entry: Entry, ending: Delivery, recalled: Executed | None) -> bytes:
@@ -186,12 +220,12 @@ class ProposalApplier(Generic[C, R]):
             status, detail = REJECTED, "its leader was deposed"
         elif endings.get(name) == DELIVERED:
             status = APPLIED
-        elif self._skips(entry, recalled) or endings.get(name) == ending.position:
+        elif self._skips(entry, recalled, is_ending=True) or endings.get(name) == ending.position:
             # The next leader's attempt is skipped too, or it would stop the cluster again. A redrive is tried.
             endings[name], detail = ending.position, _SKIPPED
         else:
             (status, _, detail), is_new = self._apply(entry, ending, recalled), True
-            if status != REJECTED:
+            if status not in (REJECTED, Status.ABANDONED):
                 endings[name] = DELIVERED
         if not is_new:
             self._unapplied.append(entry.index)
@@ -199,59 +233,105 @@ class ProposalApplier(Generic[C, R]):
             endings.pop(finished, None)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, b"", detail))
 
-    def _skips(self, entry: Entry, recalled: Executed | None) -> bool:
-        """For an entry that the machine has passed, that decides, because ``skip_entries`` may differ now."""
-        if skips := recalled == SKIPPED if recalled else entry.index in self._skipped:
+    def _skips(self, entry: Entry, recalled: Executed | None, *, is_ending: bool = False) -> bool:
+        """Whether to leave the entry out without remembering its id, as releases before 0.7.0 do.
+
+        For an entry that the machine has passed, that decides, because ``skip_entries`` may differ now.
+        """
+        record = self.orders.abandoned.get(entry.index)
+        if recalled:
+            skips = recalled == SKIPPED
+        elif self.orders.rules:
+            skips = is_ending and record is not None and not record.error
+        else:
+            skips = record is not None or entry.index in self.skip_entries
+        if skips:
             self.executed = SKIPPED
             self._unapplied.append(entry.index)
+            if not self.orders.rules:
+                self.skipped_locally |= {entry.index}
         return skips
 
+    def _verdict_on(self, entry: Entry, version: int = 0) -> Executed | None:
+        """The outcome that the log orders. Raises :class:`CannotApply` if this node must wait for such an order."""
+        orders = self.orders
+        if (record := orders.abandoned.get(entry.index)) is not None:
+            return (int(Status.ABANDONED), b"", record.error) if record.error else (int(Status.INVALID), b"", _SKIPPED)
+        if orders.rules > RULES_VERSION:
+            reason = f"entry {entry.index} needs version {orders.rules} of the rules for apply; upgrade fencepost"
+            raise CannotApply(reason, entry.index, reason, version=version, is_clean=True, copy_helps=False)
+        if orders.rules and entry.index in self.skip_entries and entry.index not in orders.premature:
+            raise CannotApply(f"entry {entry.index} is {_SKIPPED}", entry.index, "", version=version, is_clean=True)
+        return None
+
     def _raise_version(self, entry: Entry, version: int, recalled: Executed | None) -> None:
+        if version <= self.version:
+            return
+        self.had_id, self.executed = False, recalled or self._verdict_on(entry, version)
+        if self.executed is not None and not has_effect(self.executed):
+            return
         try:
             self.program.require(version, "the cluster")
         except MachineTooOld as error:
-            raise CannotApply(f"{error.message}; {_UPGRADE}", entry.index, is_command=False) from error
+            reason = f"{error.message}; {_UPGRADE}"
+            raise CannotApply(
+                reason, entry.index, error.message, version=version, is_clean=True, copy_helps=False
+            ) from error
+        first = self.version + 1
         while self.version < version:
             if recalled is None:
-                self._migrate(entry, self.version + 1)
-            self.executed = WITHOUT_RESULT
+                self._migrate(entry, self.version + 1, is_first=self.version + 1 == first)
             self.version += 1
+        self.executed = WITHOUT_RESULT
 
-    def _migrate(self, entry: Entry, version: int) -> None:
+    def _migrate(self, entry: Entry, version: int, *, is_first: bool) -> None:
         try:
             if hasattr(self._machine, "migrate"):
                 context = ApplyContext(entry.index, entry.term, entry.time_ns, version)._continuing(self.enqueued)
                 self._machine.migrate(context)
-                self.enqueued = context._close()
+                self._take_enqueued(context)
         except self._disk_errors as error:
             _name_entry(error, f"in the migration to version {version}")
             raise
         except Exception as error:
             what = f"the migration to version {version} failed at entry {entry.index}"
-            remedy = "correct the migration and start the node again; an older program cannot pass this entry"
-            error.add_note(f"{what}; {remedy}")
-            raise CannotApply(f"{what} ({_described(error)}); {remedy}", entry.index, is_command=False) from error
+            remedy = "correct the migration and start the node again"
+            reason, is_clean = f"{what} ({_described(error)}); {remedy}", self.program.undoes and is_first
+            raise CannotApply(reason, entry.index, _named(error), version=version, is_clean=is_clean) from error
+
+    def _take_enqueued(self, context: ApplyContext) -> None:
+        enqueued = context._close()
+        self.enqueued = () if enqueued and self.orders.is_silent(context.index) else enqueued
 
     def _apply(self, entry: Entry, envelope: Envelope, recalled: Executed | None) -> Executed:
+        orders = self.orders
+        if recalled is None and (orders.abandoned or self.skip_entries or orders.rules > RULES_VERSION):
+            recalled = self._verdict_on(entry)
         executed = self.executed = recalled or self._execute(entry, envelope)
         self.had_id = envelope.operation_id != ""
-        if executed[0] == REJECTED:
-            self._unapplied.append(entry.index)
-        else:
+        if executed[0] == APPLIED or has_effect(executed):
             self.applied += 1
+            return executed
+        self._unapplied.append(entry.index)
+        if not self.on_disk:
+            self._undone += [entry.index] if self._undone else [0, entry.index]
         return executed
 
     def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
+        is_clean = True
         try:
             command = self.commands.decode(envelope.command)
-            may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
+            may_warn = self._has_fields and not self.orders.rules and entry.time_ns >= self._warn_at_ns
             if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
                 _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
+            is_clean = self.program.undoes
             if self._takes_context:
                 context = ApplyContext(entry.index, entry.term, entry.time_ns, self.version)
+                if type(envelope) is Delivery:
+                    context.__dict__["origin"] = envelope.origin
                 result = self._machine.apply(context, command)
-                self.enqueued = context._close()
+                self._take_enqueued(context)
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
         except self._disk_errors as error:
@@ -260,9 +340,8 @@ class ProposalApplier(Generic[C, R]):
         except Exception as error:
             if self.rejects and isinstance(error, ProposalRejected):
                 return REJECTED, b"", short_text(error.message)
-            error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
-            raise CannotApply(reason, entry.index, is_command=True) from error
+            raise CannotApply(reason, entry.index, _named(error), is_clean=is_clean) from error
         names = ""
         if self.enqueued:
             self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
@@ -279,15 +358,17 @@ class ProposalApplier(Generic[C, R]):
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
-        if index in self._skipped and not self.on_disk:
-            return False
         if self.on_disk or isinstance(envelope, Delivery):
             return self._was_tracked_as_applied(index)
-        if not envelope.operation_id or envelope.retention is None:
-            return True
         if (tracked := self._was_tracked_as_applied(index)) is not None:
             return tracked
-        # This node received the entry as part of a snapshot, so only the id records can tell.
+        # This node has the entry from a snapshot, so only what that holds can tell.
+        if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.premature):
+            return False
+        if self._undone and index < self._undone[0]:
+            return None
+        if not envelope.operation_id or envelope.retention is None:
+            return True
         return self.ids.was_applied(envelope.operation_id, index)
 
     def _was_tracked_as_applied(self, index: int) -> bool | None:
@@ -296,6 +377,8 @@ class ProposalApplier(Generic[C, R]):
 
     def log_starts_at(self, index: int) -> None:
         """Drop the entries of ``_unapplied`` that log compaction has removed."""
+        if len(self._undone) > 1 and self._undone[1] < index:
+            self._undone = [index, *self._undone[bisect_left(self._undone, index, 1) :]]
         if self._unapplied and self._unapplied[0] < index:
             self._tracked_from = index
             del self._unapplied[: bisect_left(self._unapplied, index)]
@@ -307,13 +390,13 @@ class ProposalApplier(Generic[C, R]):
 
     def continue_from(self, head: Head | None, ids: Ids) -> None:
         """Take the ids and counts of a snapshot, or without a head those from before the first entry."""
-        self.ids = ids
+        self.ids, self._undone = ids, list(head.undone or ()) if head else []
         self.applied, self.version = (head.applied, head.version) if head else (0, 1)
         self._tracked_from, self._unapplied = head.disk[2:] if head and head.disk else (0, [])
 
     def state_digest(self) -> bytes:
         """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
-        head = self.own_digest(_DIGEST_VERSION)
+        head = self.own_digest(self._digest_version)
         with self.naming("state_digest"):
             return head if self._user_digest is None else head + self._user_digest()
 
@@ -349,8 +432,20 @@ def short_text(error: object) -> str:
     return encodable(str(error), 1000)
 
 
+def has_effect(executed: Executed) -> bool:
+    return executed[0] in (APPLIED, Status.RESULT_LOST)
+
+
+def _named(error: Exception) -> str:
+    try:
+        return f"{type(error).__name__}: {short_text(error)}"
+    except Exception:  # Its ``__str__`` is the application's too.
+        return type(error).__name__
+
+
 def _described(error: Exception) -> str:
-    return f"{type(error).__name__}: {short_text(error)!r}"
+    name, _, text = _named(error).partition(": ")
+    return f"{name}: {text!r}"
 
 
 def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:

@@ -7,13 +7,15 @@ from collections import deque
 from collections.abc import Iterable
 
 import msgspec
+from msgspec.structs import replace
 
 from ....base.units import SECOND
-from .envelope import Retention
+from .envelope import Retention, Status
 
 _MS = 1_000_000
 _UUID_LENGTH = 36
 _RECORD_BYTES = 80
+_DROPPED = "its result is no longer kept, because of ProposalRetention.result_bytes"
 
 DELIVERED = 0
 
@@ -48,6 +50,8 @@ class Ids:
         self._order = deque(records)
         self._by_id = {record.operation_id: record for record in self._order}
         self._result_bytes = sum(map(_size_of, self._order))
+        self._emptied = 0
+        """This many of the oldest records are known to have no result."""
         self.forgotten_ns = forgotten_ns
         self.endings: dict[str, int] = {}
         """By follow-up: ``DELIVERED``, or the lane position at which it was skipped. These ids do not expire."""
@@ -83,22 +87,37 @@ class Ids:
         created_ns = _created_ns(operation_id)
         return created_ns is not None and created_ns <= self.forgotten_ns
 
-    def remember(self, record: Remembered, retention: Retention) -> None:
-        """Add a record, and drop older ones that exceed ``retention``."""
+    def remember(self, record: Remembered, retention: Retention, *, keeps_ids: bool = False) -> None:
+        """Add a record, and drop older ones that exceed ``retention``.
+
+        With ``keeps_ids``, the limit of bytes drops only results. Their size can differ between two releases, and the
+        nodes must still agree on which proposal is a repeat.
+        """
         self._by_id[record.operation_id] = record
         self._order.append(record)
         self._result_bytes += _size_of(record)
         oldest_ns = record.time_ns - retention.seconds * SECOND
         while len(self._order) > 1 and (
             len(self._order) > retention.ids
-            or self._result_bytes > retention.result_bytes
+            or (self._result_bytes > retention.result_bytes and not keeps_ids)
             or self._order[0].time_ns < oldest_ns
         ):
             forgotten = self._order.popleft()
+            self._emptied -= self._emptied > 0
             del self._by_id[forgotten.operation_id]
             self._result_bytes -= _size_of(forgotten)
             created_ns = min(_created_ns(forgotten.operation_id) or 0, forgotten.time_ns + AHEAD_NS)
             self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, created_ns)
+        if self._result_bytes > retention.result_bytes:
+            self._drop_results(retention.result_bytes)
+
+    def _drop_results(self, limit: int) -> None:
+        while self._result_bytes > limit and self._emptied < len(self._order) - 1:
+            if size := _size_of(record := self._order[self._emptied]):
+                emptied = replace(record, status=int(Status.RESULT_LOST), result=b"", detail=_DROPPED)
+                self._order[self._emptied] = self._by_id[record.operation_id] = emptied
+                self._result_bytes -= size
+            self._emptied += 1
 
     def records(self) -> list[Remembered]:
         """Return a copy of the records."""

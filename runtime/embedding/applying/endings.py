@@ -8,14 +8,17 @@ with its change, and forgets the id only when a leader has seen that the outbox 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
+
 from ....base.errors import FencepostError
-from ....base.levels import MACHINES_LEVEL
+from ....base.levels import MACHINES_LEVEL, VERDICTS_LEVEL
 from ....base.token import FencingToken
 from ....outbox.dispatch.policy import RetryPolicy
 from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
@@ -57,8 +60,9 @@ class Deliveries:
     def propose(self, term: int, commands: Mapping[Attempt, bytes], done: Callable[[_Outcomes], None]) -> None:
         sink, entries, forget = _Sink(len(commands), done), {}, self._finished()
         for attempt, command in commands.items():
+            origin = _origin_of(attempt) if self.loop.applier.cluster.level >= VERDICTS_LEVEL else ""
             entry = encode_envelope(
-                Delivery(attempt.operation_id, None, command, term, attempt.index, forget, attempt.effect)
+                Delivery(attempt.operation_id, None, command, term, attempt.index, forget, attempt.effect, origin)
             )
             if refusal := self._refusal(term, attempt, entry):
                 sink.end([attempt], refusal)
@@ -86,6 +90,17 @@ class Deliveries:
             return waits(f"{error.message}; {error.next_step}".removesuffix("; "))
 
 
+class _Ending(msgspec.Struct):
+    command_id: str
+    state: str
+
+
+def _origin_of(attempt: Attempt) -> str:
+    """The follow-up's own id is new each time that its command ends, as it can again after a restore or a redo."""
+    ending = msgspec.json.decode(attempt.payload, type=_Ending)
+    return "ending-" + hashlib.blake2b(f"{ending.state}:{ending.command_id}".encode(), digest_size=16).hexdigest()
+
+
 class _Sink(ProposalSink):
     def __init__(self, expected: int, done: Callable[[_Outcomes], None]) -> None:
         self._expected, self._done = expected, done
@@ -102,6 +117,8 @@ class _Sink(ProposalSink):
                 self.end([key], succeeded(_RESULT))
             elif result.status == Status.INVALID:
                 self.end([key], failed(result.detail, final=True))
+            elif result.status == Status.ABANDONED:
+                self.end([key], again(f"apply raised {result.detail}; correct the program"))
             else:
                 self.end([key], again(f"the machine refused it: {result.detail}; {_IF_REFUSED}"))
 

@@ -16,7 +16,7 @@ from ....base.metadata import check_metadata, plain_metadata
 from ....base.times import moment_ns
 from ....outbox.state import codec
 from ....outbox.state.codec import OMITTED_RESULT, PAYLOAD_BYTES_MAX, Enqueued, check_sizes
-from ....outbox.state.enqueued import command_of, default_id
+from ....outbox.state.enqueued import command_of
 from ....transport.client.command import Command, id_text
 from ..protocols import ApplyContext
 from .applier import short_text
@@ -45,7 +45,7 @@ def add_command(
     origin, data = (index, len(enqueued), context.term, now_ns), OMITTED_RESULT
     try:
         data = encode(payload)
-        name = default_id(index, now_ns, len(enqueued)) if given_id is None else id_text(given_id)
+        name = context._default_id(len(enqueued)) if given_id is None else id_text(given_id)
         names = name, _text("resource", resource), _text("effect", effect), "" if lane is None else _text("lane", lane)
         fields: Any = (*names, data, moment_ns(not_before, now_ns), moment_ns(deadline, now_ns))
         check_sizes(fields)
@@ -61,7 +61,7 @@ def add_command(
             data, why = OMITTED_RESULT, f"{why}; the payload was {_excerpt(payload)}"
         made = Enqueued(
             *origin,
-            _if_valid("operation_id", given_id) or default_id(index, now_ns, len(enqueued)),
+            _if_valid("operation_id", given_id) or context._default_id(len(enqueued)),
             _if_valid("resource", resource) or _UNNAMED,
             _if_valid("effect", effect) or _UNNAMED,
             _if_valid("lane", lane),

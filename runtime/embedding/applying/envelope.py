@@ -34,7 +34,7 @@ SNAPSHOT_MAGIC = b"fpm"
 
 
 class Retention(NamedTuple):
-    """How long proposal ids are remembered. The oldest expire when any limit is exceeded.
+    """How long proposal ids are remembered. The oldest expire when their number or age is exceeded.
 
     The limits are stored with each proposal, so all nodes expire the same ids. ``ProposalRetention`` is another name
     for this class; the retention of outbox commands is in :class:`NodeSettings`.
@@ -43,7 +43,7 @@ class Retention(NamedTuple):
     ids: int = 100_000
     """Maximum number of ids."""
     result_bytes: int = 64 << 20
-    """Maximum total size of the results that are stored with the ids."""
+    """Maximum total size of the results that are stored with the ids. Beyond it, the oldest ids lose their results."""
     seconds: int = 86_400
     """Maximum age, in cluster time."""
 
@@ -66,7 +66,7 @@ class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
     command: bytes
 
 
-class Delivery(Envelope, frozen=True):
+class Delivery(Envelope, frozen=True, omit_defaults=True):
     """A command that a leader has made of an ending (``endings.py``), under the id of its follow-up.
 
     Leaders refuse it from a client. It needs ``MACHINES_LEVEL``.
@@ -80,6 +80,9 @@ class Delivery(Envelope, frozen=True):
     """The follow-ups that will never be delivered again."""
     effect: str = ""
     """The follow-up's effect."""
+    origin: str = ""
+    """The same for each repetition of the ending. The default ids of what it enqueues begin with this. It needs
+    ``VERDICTS_LEVEL``."""
 
 
 class Status(IntEnum):
@@ -93,7 +96,9 @@ class Status(IntEnum):
     RESULT_LOST = 4
     """The proposal was applied, but its result is unavailable."""
     REJECTED = 5
-    """A machine on disk rolled the command back."""
+    """The machine rejected the command."""
+    ABANDONED = 6
+    """``apply`` raised, and the log records that no node applies the command."""
 
 
 APPLIED, REJECTED = int(Status.APPLIED), int(Status.REJECTED)

@@ -1,16 +1,20 @@
-"""What this program's state machine can do: its version, and the kinds of command that it decodes."""
+"""What this program's state machine can do: its version, its commands, and what follows an exception."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Collection
+from functools import cached_property
+from typing import Any, NamedTuple
 
 import msgspec
 
 from ....base.errors import ConfigurationError, MachineTooOld
 from ....base.logs import get_logger
 from ..codec import Codec, fields_of
-from ..protocols import takes_context
+from ..protocols import DiskStateMachine, takes_context
+from .builds import build_of
 from .envelope import decode_envelope
+from .features import Features
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -20,14 +24,66 @@ KINDS_BYTES_MAX = 8 << 10
 """The most that the names of the kinds may add to a handshake. If they are longer, none is announced."""
 
 
+RULES_VERSION = 1
+"""The version of our own rules about what ``apply`` may do, and what then happens. Raise it with any change of them.
+
+An entry is applied under the rules that the log has admitted before it. They are 0 before feature level 7.
+"""
+
+
+class Policy(NamedTuple):
+    """The arguments of ``Node`` that say how the program's mistakes are treated."""
+
+    on_error: str | None = None
+    skip_entries: Collection[int] = ()
+    hold_version: bool = False
+
+
+class Abilities(msgspec.Struct, frozen=True):
+    """What a handshake says about a program, beside its version. The field names are part of the format."""
+
+    build: str
+    features: tuple[int, ...]
+    library: str
+    rules: int
+    votes: bool
+    holds_version: bool
+
+
+def decode_abilities(data: bytes) -> Abilities | None:
+    try:
+        return msgspec.msgpack.decode(data, type=Abilities)
+    except (msgspec.DecodeError, UnicodeError):
+        return None
+
+
 class Program:
-    def __init__(self, machine: Any, commands: Codec[Any]) -> None:
-        """Raises :class:`ConfigurationError` for an invalid ``machine_version``."""
+    def __init__(self, machine: Any, commands: Codec[Any], results: Codec[Any], policy: Policy) -> None:
+        """Raises :class:`ConfigurationError` for an invalid ``machine_version`` or ``on_error``."""
+        if policy.on_error not in (None, "abandon", "stop"):
+            raise ConfigurationError(f"on_error is {policy.on_error!r}", next_step='pass "abandon" or "stop"')
+        self._machine, self._results, self._policy = machine, results, policy
+        own = machine if isinstance(machine, DiskStateMachine) else DiskStateMachine
+        self.undoes, self.compares, self.library = own._undoes, own._compares, own._library
+        self.abandons = policy.on_error == "abandon" if policy.on_error else self.undoes
+        self.votes = self.abandons or self.compares
         self._commands = commands
-        self.version = _declared_version(machine)
+        self.version = declared_version(machine)
         tags = fields.tags if (fields := fields_of(commands)) else ()
         self.kinds = tags if len(msgspec.msgpack.encode(tags)) <= KINDS_BYTES_MAX else ()
         """The tags of the command's type. Empty if the type does not tell the kinds."""
+
+    @cached_property
+    def build(self) -> str:
+        return build_of(self._machine, self._results)
+
+    @cached_property
+    def features(self) -> Features:
+        return Features(self._commands)
+
+    def abilities(self) -> Abilities:
+        holds = self._policy.hold_version
+        return Abilities(self.build, self.features.known, self.library, RULES_VERSION, self.votes, holds)
 
     def kind_of(self, proposal: bytes) -> str | None:
         """The kind of a checked proposal."""
@@ -44,7 +100,7 @@ class Program:
             )
 
 
-def _declared_version(machine: Any) -> int:
+def declared_version(machine: Any) -> int:
     name = type(machine).__name__
     if not takes_context(machine):
         # This form of ``apply`` is older than versions, so its class may use the attribute for something else.

@@ -1,6 +1,7 @@
 """The start of an embedded machine's snapshot: a head and chunks of ids. The application's chunks follow, unchanged.
 
-Format 2 adds the machine's version, its endings and what a machine on disk needs. It is written only if they are used.
+Format 2 adds the machine's version, its endings and what a machine on disk needs. Format 3 adds the
+commands that a machine in memory has rejected or abandoned. Each is written only if it is needed.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from .dedupe import Ids, Remembered
 from .envelope import SNAPSHOT_MAGIC
 from .program import Program
 
-FORMAT_VERSION = 2
-_FIELDS_OF_FORMAT_1 = 3
+FORMAT_VERSION = 3
+_FIELDS_OF_FORMAT = {1: 3, 2: 6, 3: 7}
 _IDS_IN_A_CHUNK = 1000
 
 
@@ -45,18 +46,21 @@ class Head(NamedTuple):
     version: int = 1
     disk: DiskHead | None = None
     endings: dict[str, int] | None = None
+    undone: list[int] | None = None
+    """The indexes of those commands. Nothing is known of the entries before the first item, which is no such index."""
 
 
-def write_head(applied: int, ids: Ids, version: int, disk: DiskHead | None = None) -> Iterator[bytes]:
+def write_head(
+    applied: int, ids: Ids, version: int, disk: DiskHead | None = None, undone: list[int] | None = None
+) -> Iterator[bytes]:
     """Capture the ids now. The chunks may be read later, on another thread."""
     records = ids.records()
     starts = range(0, len(records), _IDS_IN_A_CHUNK)
-    head = Head(applied, ids.forgotten_ns, len(starts), version, disk, dict(ids.endings) or None)
-    is_plain = version == 1 and disk is None and not ids.endings
+    head = Head(applied, ids.forgotten_ns, len(starts), version, disk, dict(ids.endings) or None, undone)
+    number = 3 if undone else 1 if version == 1 and disk is None and not ids.endings else 2
 
     def chunks() -> Iterator[bytes]:
-        number, fields = (1, head[:_FIELDS_OF_FORMAT_1]) if is_plain else (FORMAT_VERSION, head)
-        yield SNAPSHOT_MAGIC + bytes((number,)) + msgspec.msgpack.encode(fields)
+        yield SNAPSHOT_MAGIC + bytes((number,)) + msgspec.msgpack.encode(head[: _FIELDS_OF_FORMAT[number]])
         for start in starts:
             yield msgspec.msgpack.encode(records[start : start + _IDS_IN_A_CHUNK])
 

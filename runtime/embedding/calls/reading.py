@@ -30,13 +30,14 @@ class _Try:
     node: RunningNode
     stale: bool
     is_confirmed: bool = False
+    installs: int = 0
 
     def run(self) -> None:
         server = self.node.server
-        if not self.stale and server.versions is not None and server.versions.is_rising():
+        if not self.stale and server.court is not None and server.court.gate.is_rising():
             raise NotLeader("the state machine is being migrated")
         if server.staging is not None:
-            server.staging.read(self)
+            self.installs = server.staging.read(self)
         elif not self.answer.done():
             self.answer.set_result((self.function(), server.applier.last_applied, None))
         self.is_confirmed = True
@@ -52,6 +53,15 @@ class Reads:
         self._timeout_s = timeout_s
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
+
+    async def _by(self, deadline: float, confirmed: asyncio.Future[bool]) -> bool:
+        key = self._deadlines.add(confirmed, deadline)
+        try:
+            return await confirmed
+        except TimeoutError:
+            return False
+        finally:
+            self._deadlines.remove(key)
 
     async def ask(
         self, query: Callable[..., T], consistency: str, timeout_s: float | None, *, with_index: bool = False
@@ -80,7 +90,12 @@ class Reads:
             finally:
                 self._deadlines.remove(key)
             if error is None:
-                return result, index
+                staging = None if asked.stale else self._node.server.staging
+                if staging is None or (confirmed := staging.confirm(index, asked.installs)) is None:
+                    return result, index
+                if await self._by(deadline, confirmed):
+                    return result, index
+                error = NotLeader("the other nodes have not confirmed this node's state")
             if not isinstance(error, NotLeader):
                 raise error
             why = error.message

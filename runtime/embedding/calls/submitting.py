@@ -19,6 +19,7 @@ from ....base.errors import (
     OperationIdReused,
     Outcome,
     OutcomeUnknown,
+    ProposalAbandoned,
     ProposalRejected,
     ResultLost,
     all_errors,
@@ -258,6 +259,11 @@ def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R
     if applied.status != APPLIED:
         if applied.status == Status.RESULT_LOST:
             raise ResultLost(f"applied at index {applied.index}, but {applied.detail}")
+        if applied.status == Status.ABANDONED:
+            raise ProposalAbandoned(
+                f"nothing was changed, because apply raised {applied.detail}",
+                next_step="correct the command or the program, and propose it under a new id",
+            )
         raise _REFUSALS.get(applied.status, OutcomeUnknown)(applied.detail)
     try:
         result = results.decode(applied.result)

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple, Protocol, TypeVar
 
-from ....raft.core.entry import Snapshot
+from ....raft.core.entry import Entry, EntryKind, Snapshot
 from ....raft.node.apply.staging import OnCaptured
 from ....raft.node.loop import RaftLoop
 from ....raft.node.runner import BlockingRunner
+from ....raft.node.snapshot_format import decode_snapshot, skip
 from ....storage.directory.identity import DataDirectory
 from ....storage.snapshots.store import FileSnapshotStore
-from ..applying.applier import ProposalApplier
+from ..applying.applier import CannotApply, Orders, ProposalApplier
 from ..applying.batches import Batch, Job
+
+T = TypeVar("T")
+_EMBEDDED = int(EntryKind.EMBEDDED)
 
 Answer = tuple[Any, int, BaseException | None]
 """A query's result, the index of the state that it saw, and its exception."""
@@ -34,6 +38,34 @@ class Site(NamedTuple):
     directory: DataDirectory
     snapshots: FileSnapshotStore
     make_runner: Callable[[str], BlockingRunner]
+
+    def read_snapshot(self, snapshot: Snapshot, read: Callable[[Iterator[bytes]], T]) -> T:
+        """Pass the machine's chunks to ``read``. This blocks. Raises :class:`NotFound` if the snapshot is deleted."""
+        readers: dict[int, Any] = dict.fromkeys(map(int, EntryKind), skip) | {_EMBEDDED: read}
+        found: T = decode_snapshot(self.snapshots.body(snapshot), readers, readers.keys() - {_EMBEDDED})[_EMBEDDED]
+        return found
+
+
+class Referee(Protocol):
+    """Says what the log and the other nodes allow. ``verdicts/witness.py`` implements it."""
+
+    def look_ahead(self, index: int, older: Iterable[Entry] = ()) -> None: ...
+
+    def safe_index(self) -> int:
+        """The last index that may be staged."""
+
+    def orders(self, index: int) -> tuple[Orders, int]:
+        """The orders for the entry at ``index``, and the last entry for which they hold too."""
+
+    def staged(self, orders: Orders, batch: Batch) -> None: ...
+
+    def cleared_index(self) -> int:
+        """The last index that may be applied."""
+
+    def survives(self, failure: CannotApply) -> bool:
+        """Whether a verdict will take the node past this entry."""
+
+    def installed(self, *, is_copy: bool, had_given_way: bool) -> None: ...
 
 
 class MachineHost(Protocol):
@@ -62,6 +94,10 @@ class MachineHost(Protocol):
     def is_closing(self) -> bool:
         """Whether the node has stopped, and the machine's files are still open."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the machine has started without any state of its own."""
+
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         """Decode a snapshot, on any thread, without changing the machine."""
 
@@ -70,8 +106,14 @@ class MachineHost(Protocol):
 
     def start(self, site: Site) -> None: ...
 
-    def install(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
-        """Bring the machine to the adopted snapshot. ``done`` gets why that takes a copy, or an empty text."""
+    def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
+        """Bring the machine to the adopted snapshot. ``done`` gets why that takes a copy, or an empty text.
+
+        With ``is_wrong``, files are replaced even if they are ahead of the snapshot.
+        """
+
+    def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+        """Drop what a failed entry has left, and go back to the node's own snapshot, as a restart would."""
 
     def wants(self, job: Job) -> bool:
         """Whether the job has any work for the machine."""

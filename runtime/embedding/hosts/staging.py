@@ -1,6 +1,6 @@
 """Feeds entries to a host, and keeps their results until the node's loop applies them (``StagingMachine``).
 
-It also decides the machine's condition, from what the host reports.
+It also decides the machine's condition, from what the host and the referee report.
 """
 
 from __future__ import annotations
@@ -17,12 +17,14 @@ from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import StateWanted
 from ....raft.node.apply.staging import Condition, OnCaptured, Phase
 from ....raft.node.observers import LoopObserver
-from ..applying.applier import CannotApply
+from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch, Job
-from .interface import MachineHost, Query, Site
+from .interface import MachineHost, Query, Referee, Site
 
 ENTRY_NS_MIN = 50_000
 """The least time that an entry is assumed to take. It bounds the backlog of a fast machine that suddenly hangs."""
+AHEAD_ENTRIES_MAX = 1000
+"""No batch begins while this many staged entries wait for their votes."""
 
 
 class Staging(LoopObserver):
@@ -34,66 +36,153 @@ class Staging(LoopObserver):
         """The cluster's version at the applied index. The host's own can be ahead of this."""
         self.busy = True
         self.staged_index = 0
+        self.reached_index = 0
+        """The highest ``staged_index`` so far. That is lower only while the machine is rebuilt."""
         self.entry_ns: float = ENTRY_NS_MIN if host.keeps_files else 0
         self.failure: CannotApply | None = None
-        """Why the entry after ``staged_index`` cannot be staged."""
+        """The entry that cannot be staged."""
         self._recent_ns = self._recent_entries = 0.0
         self._entries: list[Entry] = []
         self._results: deque[bytes] = deque()
         self._enqueued: dict[int, Sequence[Enqueued]] = {}
         self._versions: dict[int, int] = {}
         self._digests: deque[bytes] = deque()
+        self._held: list[tuple[int, asyncio.Future[bool]]] = []
         self._installs = 0
         """Counts the snapshots that have replaced the state. Each makes the results of earlier jobs obsolete."""
+        self._loading = self._lack = self._given_way = ""
+        self._is_tainted = False
+        """Whether the state may hold a part of the entry that failed."""
+        self._wanted = 0
+        self._has_asked = False
         self._in_call = False
-        """Whether the backlog is calling. It then needs no notice of a job that ends at once."""
+        """Whether the loop is calling. It then needs no notice of what it can do next."""
 
-    def start(self, site: Site, to_outbox: Callable[[Sequence[Enqueued]], None]) -> None:
+    def start(
+        self, site: Site, referee: Referee, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]
+    ) -> None:
         """``opened`` completes once the machine is open, or the node has stopped."""
-        self._loop, self._to_outbox = site.loop, to_outbox
+        self._loop, self._referee, self._to_outbox = site.loop, referee, to_outbox
         self.opened: asyncio.Future[None] = site.loop.event_loop.create_future()
         site.loop.observe(self)
         self.host.start(site)
-        self._install(site.loop.raft.snapshot)
+        self._install(site.loop.raft.snapshot, is_copy=False)
+        self._in_call = True
+        referee.look_ahead(min(site.loop.raft.commit_index, site.loop.raft.durable_index), older)
+        self._in_call = False
 
     def stopped(self) -> None:
         self.host.stop()
+        self._release_reads(0, is_right=False)
         if not self.opened.done():
             self.opened.set_result(None)
 
+    # -- the condition ------------------------------------------------------------------------------
+
+    def _show(self) -> None:
+        """The one place that sets the condition, except that ``LagWatch`` moves it between ready and lagging."""
+        loop, failure, wanted = self._loop, self.failure, 0
+        if self._loading:
+            condition = Condition(Phase.LOADING, self._loading)
+        elif self._lack or self._given_way:
+            waits = "this node waits for a copy from a leader that has it"
+            condition = Condition(Phase.MISSING, self._given_way or f"{self._lack}; {waits}")
+            wanted = max(self._wanted, loop.applier.last_applied, 1) if self._lack or self._wanted else 0
+        elif failure is not None and not self._referee.survives(failure):
+            condition = Condition(Phase.STALLED, str(failure))
+        else:
+            condition = loop.applier.condition if loop.applier.condition.phase is Phase.LAGGING else Condition()
+        loop.applier.condition = condition
+        if loop.applier.stalled:
+            self._release_reads(0, is_right=False)
+        if wanted or self._has_asked:
+            self._has_asked = wanted > 0
+            loop.feed(StateWanted(loop.now(), wanted))
+
+    def give_way(self, reason: str, index: int, *, wants_copy: bool) -> None:
+        """Serve nothing until a copy of ``index`` or later has been installed."""
+        self._given_way, self._wanted = reason, index if wants_copy else 0
+        self._show()
+
+    def is_sound(self) -> None:
+        self._given_way, self._wanted = "", 0
+        self._show()
+        self._loop.soon(self.wake)
+
+    def go_on(self) -> None:
+        """The log has abandoned the entry that failed."""
+        self.failure = None
+        if self._is_tainted:
+            self._rebuild()
+        self._show()
+
+    def wake(self) -> None:
+        if not self._in_call and not self._loop.stopped:
+            self._loop.executor.backlog.resume()
+
     # -- staging ------------------------------------------------------------------------------------
+
+    def look_ahead(self, index: int) -> None:
+        was_in_call, self._in_call = self._in_call, True
+        self._referee.look_ahead(index)
+        self._in_call = was_in_call
+
+    def limit(self) -> int:
+        if self.staged_index < self.reached_index:
+            if self.staged_index >= self._loop.raft.log.previous_index:
+                return self.reached_index
+            self._rebuild()  # A snapshot has been finished meanwhile, and the log is compacted.
+            return 0
+        if self._loop.applier.unavailable or len(self._entries) >= AHEAD_ENTRIES_MAX:
+            return 0
+        safe = self._referee.safe_index()
+        return safe if self.failure is None else min(safe, self.failure.index - 1)
 
     def stage(self, entries: list[Entry], *, ends_at_point: bool) -> None:
         now, snapshot = self._loop.now, self._loop.raft.snapshot
+        orders, last = self._referee.orders(entries[0].index)
+        if last < entries[-1].index:
+            entries, ends_at_point = entries[: last + 1 - entries[0].index], False
         ends_at = (began := now()) + self.host.batch_ns
-        job = Job(entries, ends_at_point, snapshot.last_index if snapshot else 0, lambda: now() < ends_at)
-        if not self.host.wants(job):
-            self._take(entries, Batch(entries[-1].index))
-            return
+        job = Job(entries, ends_at_point, snapshot.last_index if snapshot else 0, lambda: now() < ends_at, orders)
         self.busy = self._in_call = True
-        self.host.apply(job, partial(self._staged, self._installs, entries, began))
+        if self.host.wants(job):
+            self.host.apply(job, partial(self._staged, self._installs, job, began))
+        else:
+            self._staged(self._installs, job, began, Batch(entries[-1].index))
         self._in_call = False
 
-    def _staged(self, installs: int, entries: list[Entry], began: int, batch: Batch) -> None:
+    def _staged(self, installs: int, job: Job, began: int, batch: Batch) -> None:
         if installs != self._installs:
             return
-        self.busy = False
-        self._take(entries[: batch.last_index + 1 - entries[0].index], batch)
+        count, is_replay = batch.last_index + 1 - job.entries[0].index, self.staged_index < self.reached_index
         if not self._in_call:
-            self._measure(self._loop.now() - began, batch.last_index + 1 - entries[0].index)
-            self._loop.executor.backlog.resume()
+            self._measure(self._loop.now() - began, count)
+        self.busy, self.staged_index = False, batch.last_index
+        if not is_replay:
+            self._take(job.entries[:count], job.orders, batch)
+        elif batch.failure is not None:
+            self._replaced(f"the state of {self.applier.name} cannot be rebuilt: {batch.failure}")
+        elif self.staged_index == self.reached_index:
+            self._replaced("")
+        self.wake()
 
-    def _take(self, entries: list[Entry], batch: Batch) -> None:
-        self.staged_index = batch.last_index
+    def _take(self, entries: list[Entry], orders: Orders, batch: Batch) -> None:
+        self.reached_index = batch.last_index
         self._entries += entries
         self._results += batch.results
         self._enqueued |= batch.enqueued
         self._versions |= batch.versions
         if batch.digest is not None:
             self._digests.append(batch.digest)
-        if batch.failure is not None:
-            self.failure = batch.failure
-            self._loop.applier.condition = Condition(Phase.STALLED, str(batch.failure))
+        if (failure := batch.failure) is not None:
+            self.failure, self._is_tainted = failure, not failure.is_clean
+            if failure.index in orders.abandoned:  # The record has arrived during the batch.
+                self.go_on()
+            elif self._is_tainted and self._referee.survives(failure):
+                self._rebuild()
+            self._show()
+        self._referee.staged(orders, batch)
 
     def _measure(self, took_ns: int, entries: int) -> None:
         self._recent_ns = 0.8 * self._recent_ns + took_ns
@@ -105,7 +194,7 @@ class Staging(LoopObserver):
     def cleared(self) -> list[Entry]:
         if entries := self._entries:
             del entries[: self._loop.applier.last_applied + 1 - entries[0].index]
-        return entries[:]
+        return entries[: max(self._referee.cleared_index() + 1 - entries[0].index, 0)] if entries else []
 
     def apply(self, entry: Entry) -> bytes:
         if self._enqueued and entry.index in self._enqueued:
@@ -121,11 +210,34 @@ class Staging(LoopObserver):
     def check_proposal(self, data: bytes) -> bytes:
         return self.applier.check_proposal(data)
 
-    def read(self, query: Query) -> None:
-        """Raises :class:`NotLeader` if no query may see the state now."""
+    def read(self, query: Query) -> int:
+        """Returns a number for :meth:`confirm`. Raises :class:`NotLeader` if no query may see the state now."""
         if reason := self._loop.applier.unavailable:
             raise NotLeader(reason)
         self.host.read(query, self.staged_index)
+        return self._installs
+
+    def confirm(self, index: int, installs: int) -> asyncio.Future[bool] | None:
+        """Whether the state that a query has seen, up to ``index``, is the cluster's. None if it is known to be."""
+        applier, is_same = self._loop.applier, installs == self._installs
+        if is_same and (index <= applier.last_applied or not self.applier.program.votes):
+            return None
+        confirmed: asyncio.Future[bool] = self._loop.event_loop.create_future()
+        if is_same and not applier.stalled and not self._loop.stopped:
+            self._held.append((index, confirmed))
+        else:
+            confirmed.set_result(False)
+        return confirmed
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if self._held:
+            self._release_reads(entries[-1].index, is_right=True)
+
+    def _release_reads(self, applied_index: int, *, is_right: bool) -> None:
+        for index, confirmed in self._held:
+            if (index <= applied_index or not is_right) and not confirmed.done():
+                confirmed.set_result(is_right)
+        self._held = [each for each in self._held if not each[1].done()]
 
     # -- snapshots ----------------------------------------------------------------------------------
 
@@ -139,32 +251,54 @@ class Staging(LoopObserver):
         self.version, self.busy = self.host.adopt(prepared), True
 
     def restored(self, snapshot: Snapshot) -> None:
-        self._install(snapshot)
+        self._install(snapshot, is_copy=True)
 
-    def _install(self, snapshot: Snapshot | None) -> None:
+    def _install(self, snapshot: Snapshot | None, *, is_copy: bool) -> None:
         self._installs += 1
-        self.staged_index, self.failure = self._loop.applier.last_applied, None
+        self.staged_index = self.reached_index = self._loop.applier.last_applied
+        self.failure, self._is_tainted = None, False
         for kept in (self._entries, self._results, self._enqueued, self._versions, self._digests):
             kept.clear()
-        self._loop.applier.condition = Condition(Phase.LOADING, f"the state of {self.applier.name} is being loaded")
+        self._release_reads(0, is_right=False)
+        self._loading = f"the state of {self.applier.name} is being loaded"
+        self._show()
         self._in_call = True
-        self.host.install(snapshot, partial(self._installed, self._installs))
+        is_wrong = is_copy and bool(self._given_way)
+        self.host.install(snapshot, partial(self._installed, self._installs, is_copy, is_wrong), is_wrong=is_wrong)
         self._in_call = False
 
-    def _installed(self, installs: int, lack: str) -> None:
+    def _installed(self, installs: int, is_copy: bool, was_wrong: bool, lack: str) -> None:
         if installs != self._installs:
             return
-        loop = self._loop
-        if lack and loop.is_sole_voter():
-            remedy = "put the machine's current files back, or restore a backup"
-            return loop.fail(StateMismatch(f"{lack}, and no other voter has it", next_step=remedy))
-        loop.applier.condition, self.busy = Condition(), False
-        if lack:
-            reason = f"{lack}; this node waits for a copy from a leader that has it"
-            loop.applier.condition = Condition(Phase.MISSING, reason)
-            loop.feed(StateWanted(loop.now(), self.staged_index))
-        if not self._in_call:
-            loop.executor.backlog.resume()
+        self.busy = False
+        if not lack:
+            self._referee.installed(is_copy=is_copy, had_given_way=was_wrong)
+        self._replaced(lack)
+        self.wake()
         if not self.opened.done():
             self.opened.set_result(None)
-        return None
+
+    def _rebuild(self) -> None:
+        """Go back to the node's snapshot, and stage the entries since then again, without their results."""
+        snapshot, installs = self._loop.raft.snapshot, self._installs
+        index = snapshot.last_index if snapshot else 0
+
+        def rewound(lack: str) -> None:
+            if installs == self._installs:
+                self.busy, self.staged_index = False, self.reached_index if lack else index
+                if self.staged_index == self.reached_index:
+                    self._replaced(lack)
+                self.wake()
+
+        self._is_tainted = False
+        if index > self.reached_index:  # It was received, and did not have to be installed.
+            return self._replaced(f"the state of {self.applier.name} cannot be rebuilt")
+        self.busy, self._loading = True, f"the state of {self.applier.name} is being rebuilt"
+        return self.host.rewind(snapshot, rewound)
+
+    def _replaced(self, lack: str) -> None:
+        if lack and self._loop.is_sole_voter():
+            remedy = "put the machine's current files back, or restore a backup"
+            return self._loop.fail(StateMismatch(f"{lack}, and no other voter has it", next_step=remedy))
+        self._loading, self._lack, self.staged_index = "", lack, self.reached_index
+        return self._show()

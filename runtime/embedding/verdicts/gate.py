@@ -1,54 +1,61 @@
-"""Keeps the log to what every member's program can apply, while the application is upgraded node by node.
+"""Keeps the log to what every member's program can apply, while the application is released node by node.
 
-Each handshake tells a node's version of the state machine and its kinds of command. The leader raises the cluster's
-version to the lowest of the members', and refuses a kind that one of them lacks. A handshake can be out of date, so
-safety does not rest on this: a node that gets an entry that it cannot apply stalls (``stalling.py``).
+One rule covers the version, the kinds of command and their fields: the cluster gains something once every member is
+connected and has it. A member that connects without a kind or field takes it away at once. From feature level 7 the
+log records the result, so that it holds while that member is down. Below that, only the handshakes count.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from typing import Any
 
 from ....api.handlers.levels import FeatureLevels
 from ....api.status import MachineVersion
-from ....base.errors import Busy, CommandInvalid, NotLeader
-from ....base.levels import MACHINES_LEVEL
+from ....base.errors import Busy, CommandInvalid, FieldUnknown, NotLeader
+from ....base.levels import FIRST_LEVEL, MACHINES_LEVEL, VERDICTS_LEVEL
 from ....base.logs import get_logger
 from ....raft.core.entry import Entry, EntryKind, Snapshot
 from ....raft.core.events import Role
+from ....raft.node.apply.verdicts import Admitted
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ....raft.node.waiters.proposals import ProposalSink
 from ....storage.directory.identity import DataDirectory
 from ...ports import PeerNetwork
-from ..applying.envelope import encode_version
+from ..applying.envelope import decode_envelope, encode_version
+from ..applying.features import common
 from ..hosts.staging import Staging
+from .docket import Docket
+from .members import Members
+from .recorder import Recorder
 
 _LOG = get_logger("fencepost.node")
+_REMEDY = "upgrade every node before you use it"
 
 
-class MachineVersions(LoopObserver):
+class ProgramGate(LoopObserver):
     def __init__(
         self,
         loop: RaftLoop,
-        machine: Staging,
+        staging: Staging,
+        docket: Docket,
+        members: Members,
         directory: DataDirectory,
         network: PeerNetwork,
         levels: FeatureLevels,
     ) -> None:
-        self._loop = loop
-        self._machine = machine
-        self._program = machine.applier.program
+        self._loop, self._staging, self._docket, self._members = loop, staging, docket, members
+        self._program = staging.applier.program
         self._directory = directory
-        self._network = network
         self._peers = network.identities
         self._levels = levels
-        self._proposal = _Proposal()
-        self._record()
-        if self.version < self._program.version:
-            loop.observe(self)
+        self._raising = _Raising()
+        self._recorder = Recorder(loop, docket)
+        self._look_at = 0
+        self._lacking: tuple[object, int, frozenset[str]] = (None, -1, frozenset())
+        """The features that cannot be used, after the record and the number of handshakes from which they follow."""
+        self._store_version()
 
     @property
     def version(self) -> int:
@@ -57,13 +64,15 @@ class MachineVersions(LoopObserver):
 
     def status(self) -> MachineVersion:
         known = {self._loop.raft.node_id: self._program.version}
-        known |= {node: self._version_of(node) for node in self._others() if node in self._peers.machine_versions}
+        versions = self._peers.machine_versions
+        known |= {node: self._version_of(node) for node in self._members.others() if node in versions}
         newest = max(known.values())
         if newest <= self.version:
             return MachineVersion(self.version, self._program.version, self.version)
-        reasons = {node: f"has version {version}" for node, version in known.items() if version < newest}
+        reasons = self._objections()
+        reasons |= {node: f"has version {version}" for node, version in known.items() if version < newest}
         reasons |= {node: "has no state machine" for node in known if self._peers.has_machine.get(node) is False}
-        reasons |= dict.fromkeys(self._disconnected(), "is not connected")
+        reasons |= dict.fromkeys(self._members.disconnected(), "is not connected")
         return MachineVersion(
             self.version, self._program.version, newest, dict(sorted(reasons.items())), not self._level_allows()
         )
@@ -79,85 +88,161 @@ class MachineVersions(LoopObserver):
             return False
         loop = self._loop
         if loop.raft.role is not Role.LEADER:
-            return self._is_new() and self._level_allows() and self._common_version() > self.version
-        catching_up = loop.applier.last_applied < loop.raft.term_start_index  # The level is not known before that.
-        return (catching_up or self._level_allows()) and self._common_version() > self.version
+            may_rise = self._is_new() and self._level_allows()
+        else:  # The level is not known before the leader has caught up.
+            may_rise = loop.applier.last_applied < loop.raft.term_start_index or self._level_allows()
+        return may_rise and self.common_version() > self.version and not self._objections()
 
     def admits(self, proposal: bytes) -> bool:
-        """Raises :class:`CommandInvalid` if a connected member lacks the proposal's kind, and :class:`Busy` while the
-        version rises.
+        """Raises :class:`CommandInvalid` if a connected member lacks what the proposal uses, and :class:`Busy` while
+        the cluster's program is about to change, or is held back.
         """
         if self._loop.raft.role is not Role.LEADER:
             return True
-        if self._machine.keeps_files:
-            try:
-                self._levels.require("a state machine on disk", MACHINES_LEVEL)
-            except NotLeader:
-                return False
-        if lacking := self._peers.lacking_kinds:
-            kind = self._program.kind_of(proposal)
-            older = {node for node in self._others() if kind in lacking.get(node, ())}
-            if older and (older := older.difference(self._disconnected())):
-                raise CommandInvalid(
-                    f"the program on {', '.join(sorted(older))} does not know commands of the kind {kind}; "
-                    "upgrade every node before you propose one"
-                )
+        if (admitted := self._docket.record.admitted) is None and not self._is_settled_without_record():
+            return False
+        if self._lacking[0] is not admitted or self._lacking[1] != self._peers.handshakes:
+            self._lacking = admitted, self._peers.handshakes, self._lacking_features(admitted)
+        if self._lacking[2] and (envelope := decode_envelope(proposal)):
+            self._check_features(envelope.command)
+        if admitted is None and self._peers.lacking_kinds:
+            self._check_kind(proposal)
         if self.is_rising():
             raise Busy("the state machine is being migrated")
         return True
 
+    def _is_settled_without_record(self) -> bool:
+        """Whether the cluster's level is too low for a record. Otherwise its first command waits for that."""
+        levels, loop = self._levels, self._loop
+        try:
+            if self._staging.keeps_files:
+                levels.require("a state machine on disk", MACHINES_LEVEL)
+            elif self._program.abandons and levels.rises_on_demand:
+                levels.require("abandoning a command", VERDICTS_LEVEL)
+        except NotLeader:
+            return False
+        is_unknown = self._directory.level == FIRST_LEVEL and not loop.applier.last_applied
+        return not is_unknown and self._directory.level < VERDICTS_LEVEL
+
+    def _lacking_features(self, admitted: Admitted | None) -> frozenset[str]:
+        lists = [each.features for each in self._members.known().values()]
+        return self._program.features.lacking(common([admitted.features if admitted else (), *lists]))
+
+    def _check_features(self, command: bytes) -> None:
+        features, members = self._program.features, self._members
+        if not (used := features.used(command, self._lacking[2])):
+            return
+        absent, what = members.disconnected(), features.describe(used[0])
+        older = [
+            node
+            for node, each in members.known().items()
+            if node not in absent and features.used(command, features.lacking(each.features))
+        ]
+        if older:
+            kind = CommandInvalid if features.is_kind(used[0]) else FieldUnknown
+            raise kind(f"the program on {', '.join(older)} does not know {what}; {_REMEDY}", next_step=_REMEDY)
+        self._lacking = None, -1, frozenset()  # A member may have been removed.
+        reasons = dict.fromkeys(sorted(absent), "is not connected") or self.status().held_back_by
+        if self._docket.record.admitted is not None:
+            why = "".join(f"; {node} {reason}" for node, reason in reasons.items())
+            raise Busy(f"the cluster does not admit {what} yet{why}")
+
+    def _check_kind(self, proposal: bytes) -> None:
+        """Releases before 0.7.0 announce only their kinds."""
+        kind, lacking = self._program.kind_of(proposal), self._peers.lacking_kinds
+        older = {node for node in self._members.others() if kind in lacking.get(node, ())}
+        if older and (older := older - self._members.disconnected()):
+            names = ", ".join(sorted(older))
+            raise CommandInvalid(f"the program on {names} does not know commands of the kind {kind}; {_REMEDY}")
+
     # -- the members --------------------------------------------------------------------------------
-
-    def _others(self) -> set[str]:
-        raft = self._loop.raft  # A removal can be undone until it is committed.
-        return {*raft.configuration.members, *raft.committed_configuration().members} - {raft.node_id}
-
-    def _disconnected(self) -> Iterator[str]:
-        links = self._network.links()
-        return (node for node in self._others() if node not in links or not links[node].connected)
 
     def _version_of(self, node: str) -> int:
         return self._peers.machine_versions.get(node) or 1
 
     def _is_new(self) -> bool:
-        return self.version == 1 and not self._machine.applier.applied
+        return not self._staging.applier.applied
 
-    def _common_version(self) -> int:
+    def common_version(self) -> int:
         """A disconnected member may have been downgraded. But a new cluster does not wait for an absent founder."""
-        is_new = self._is_new()
-        counted = filter(self._peers.has_met, self._others()) if is_new else self._others()
+        is_new, others = self._is_new(), self._members.others()
+        counted = filter(self._peers.has_met, others) if is_new else others
         lowest = min([self._program.version, *map(self._version_of, counted)])
-        return lowest if lowest > self.version and (is_new or not any(self._disconnected())) else self.version
+        return lowest if lowest > self.version and (is_new or not self._members.disconnected()) else self.version
+
+    def _objections(self) -> dict[str, str]:
+        """The members because of which the next version is not tried, although they have it."""
+        record, known = self._docket.record, self._members.known()
+        if (failed := record.failed_migration) and failed.version > self.version:
+            same = [node for node, each in known.items() if each.build == failed.build]
+            if same:
+                return dict.fromkeys(same, f"has the migration to version {failed.version} that failed")
+        if record.allowed_version > self.version or self._is_new():
+            return {}
+        return {node: "waits for `fencepost machine upgrade`" for node, each in known.items() if each.holds_version}
 
     def _level_allows(self) -> bool:
         return self._levels.level >= MACHINES_LEVEL or self._levels.rises_on_demand
 
+    def _common_program(self, earlier: Admitted | None) -> Admitted:
+        known = list(self._members.known().values())
+        libraries = {each.library for each in known}
+        is_complete = not self._members.disconnected()
+        features = [each.features for each in known]
+        rules, votes = min(each.rules for each in known), all(each.votes for each in known)
+        if earlier is None:
+            return Admitted(self.version, common(features), min(libraries), rules, votes)
+        # A new kind or field may need the migration that has come with it.
+        if not is_complete or self.common_version() > self.version:
+            features.append(earlier.features)
+        return Admitted(
+            self.version,
+            common(features),
+            libraries.pop() if is_complete and len(libraries) == 1 else earlier.library,
+            max(rules, earlier.rules) if is_complete else earlier.rules,
+            votes and (is_complete or earlier.votes),
+        )
+
     # -- LoopObserver -------------------------------------------------------------------------------
 
     def before_turn_ends(self, now: int) -> None:
-        loop = self._loop
-        if loop.raft.role is not Role.LEADER or self._proposal.pending or loop.applier.stalled:
+        loop, admitted = self._loop, self._docket.record.admitted
+        if not self._recorder.is_ready or self._raising.pending or loop.applier.stalled:
             return
-        if loop.applier.last_applied >= loop.raft.term_start_index and self.is_rising():
-            with suppress(NotLeader):  # A new cluster raises its feature level first.
-                self._levels.require("a version of the state machine", MACHINES_LEVEL)
-                self._proposal.pending = True
-                entry = encode_version(self._common_version())
-                loop.propose_internal(EntryKind.EMBEDDED, (entry,), self._proposal, (None,))
+        if loop.applier.last_applied < loop.raft.term_start_index:
+            return
+        is_rising = self.is_rising()
+        if self._levels.level >= VERDICTS_LEVEL and (is_rising or now >= self._look_at or admitted is None):
+            self._look_at = now + loop.raft.options.heartbeat_interval // 2
+            if (program := self._common_program(admitted)) != admitted:
+                return self._recorder.append(program)
+        if is_rising:
+            self._raise_version(admitted)
+        return None
+
+    def _raise_version(self, admitted: Admitted | None) -> None:
+        """With a record, each migration has an entry of its own, so that it can be abandoned alone."""
+        try:
+            self._levels.require("a version of the state machine", MACHINES_LEVEL)
+        except NotLeader:  # A new cluster raises its feature level first.
+            return
+        self._raising.pending, self._look_at = True, 0
+        entry = encode_version(self.version + 1 if admitted else self.common_version())
+        self._loop.propose_internal(EntryKind.EMBEDDED, (entry,), self._raising, (None,))
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        self._record()
+        self._store_version()
 
     def restored(self, snapshot: Snapshot) -> None:
-        self._record()
+        self._store_version()
 
-    def _record(self) -> None:
-        if self._machine.version > self.version:
-            self._directory.record_machine_version(self._machine.version)
+    def _store_version(self) -> None:
+        if self._staging.version > self.version:
+            self._directory.record_machine_version(self._staging.version)
             _LOG.info("machine_version_raised", machine_version=self.version)
 
 
-class _Proposal(ProposalSink):
+class _Raising(ProposalSink):
     """However the proposal ends, the leader looks again. A second entry for the same version changes nothing."""
 
     pending = False

@@ -1,5 +1,7 @@
 """What a node does while it cannot apply entries (``Phase.STALLED`` and ``Phase.MISSING``).
 
+This is about an entry that the log will not abandon, and about a state that is missing or wrong.
+
 An entry that fails here may come from a newer program, on which it works. Stopping could then cost the cluster its
 majority, so the node goes on voting and storing entries, and tells the other members. It stops with the application's
 error once its vote no longer helps: a majority has applied the command without it, or the entry fails on every voter.
@@ -7,11 +9,12 @@ error once its vote no longer helps: a majority has applied the command without 
 A stalled node still takes part in elections, because it may have the longest log. As the leader it brings another
 voter's log up to date, and then hands over.
 
-A node that only lags reports that too. It hands over only if it was elected with that backlog.
+A node that only lags reports that too. As the leader, it hands over to a voter that does not lag.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from ....api.cluster import TransferLeader
@@ -37,15 +40,21 @@ REPORT_LIFE_TIMEOUTS = 3
 
 class StallWatch(LoopObserver):
     def __init__(
-        self, loop: RaftLoop, staging: Staging, network: PeerNetwork, transfers: TransferCalls, randomness: Randomness
+        self,
+        loop: RaftLoop,
+        staging: Staging,
+        survives: Callable[[CannotApply], bool],
+        network: PeerNetwork,
+        transfers: TransferCalls,
+        randomness: Randomness,
     ) -> None:
-        self._staging = staging
+        self._staging, self._survives = staging, survives
         self._loop = loop
         self._network = network
         self._transfers = transfers
         self._randomness = randomness
         self._logged = ""
-        self._report_at = self._hand_over_at = 0
+        self._report_at = self._hand_over_at = self._untroubled_at = 0
         self._last_index_at_start = loop.raft.log.last_index
         self._heard = PeerReports[Stalled](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
         self._stopping = False
@@ -80,14 +89,17 @@ class StallWatch(LoopObserver):
     def before_turn_ends(self, now: int) -> None:
         loop = self._loop
         reason, failure = loop.applier.stalled, self._staging.failure
+        if failure is not None and self._survives(failure):
+            failure = None
         if reason and reason != self._logged:
             cause = failure and failure.__cause__
             _LOG.error("applying_stalled", applied_index=loop.applier.last_applied, reason=reason, exc_info=cause)
             self._appended_by_itself = failure is not None and 0 < loop.raft.term_start_index < failure.index
         self._logged = reason
         if not self._trouble():
+            self._untroubled_at = now
             return
-        if failure is not None and failure.is_command and self._majority_has_applied(failure):
+        if failure is not None and not failure.version and self._majority_has_applied(failure):
             loop.soon(partial(self._stop, failure))
         elif failure is not None and not self._stopping and self._fails_on_every_voter(failure):
             self._stopping, self._report_at = True, now
@@ -99,7 +111,9 @@ class StallWatch(LoopObserver):
             own = self.reports()[loop.raft.node_id]
             for peer in filter(self._network.identities.machine_versions.get, self._peers()):
                 self._network.send(peer, own)
-        cannot_lead = reason or loop.applier.last_applied < loop.raft.term_start_index
+        # By this time, a member that lags for the same reason, such as a long migration, has said so.
+        has_lagged = now >= self._untroubled_at + loop.raft.options.election_timeout
+        cannot_lead = reason or has_lagged or loop.applier.last_applied < loop.raft.term_start_index
         if loop.raft.role is Role.LEADER and cannot_lead and now >= self._hand_over_at:
             self._hand_over(now)
 
@@ -144,8 +158,12 @@ class StallWatch(LoopObserver):
         self._stopping = self._staging.failure is failure  # A snapshot may have taken the node past the entry.
         if self._stopping and not self._loop.stopped:
             error = failure.__cause__ or failure
-            if failure.is_command:
+            if not failure.version:
+                error.add_note(f"while entry {failure.index} was applied; the node stops before it")
                 error.add_note(self._remedy(failure))
+            elif failure.copy_helps:
+                what = f"the migration to version {failure.version} failed at entry {failure.index}"
+                error.add_note(f"{what}; correct the migration and start the node again")
             self._loop.fail(error)
 
     def _remedy(self, failure: CannotApply) -> str:

@@ -184,9 +184,9 @@ def test_was_applied_works_after_restore() -> None:
 
 def test_machine_or_codec_error_names_the_entry() -> None:
     machine = embedded()
-    with pytest.raises(CannotApply, match="cannot take it") as raised:
+    with pytest.raises(CannotApply, match=r"entry 7 cannot be applied .*cannot take it") as raised:
         machine.apply(entry(7, proposal("poison", 1, "x")))
-    assert raised.value.__cause__.__notes__[0] == "while entry 7 of term 3 was applied; the node stops before it"
+    assert (type(raised.value.__cause__), raised.value.is_clean) == (RuntimeError, False)
     with pytest.raises(Exception, match="Expected"):
         machine.apply(entry(8, encode_envelope(Envelope("", None, b"\x01"))))
     assert len(machine.ids) == 0
@@ -269,7 +269,7 @@ def test_unreadable_snapshot_leaves_state_unchanged() -> None:
     say(machine, 1, proposal("b", 1, "y"))
     for damaged, error in (
         (chunks, RuntimeError),
-        ([b"fpm\x03" + chunks[0][4:], *chunks[1:]], StorageFormatUnknown),
+        ([b"fpm\x04" + chunks[0][4:], *chunks[1:]], StorageFormatUnknown),
         ([chunks[0][:-1], *chunks[1:]], StorageCorrupt),
         ([chunks[0]], StorageCorrupt),
     ):

@@ -261,25 +261,21 @@ def dropped(logs):
     return [line["fields"] for line in logs if line["event"] == "command_fields_dropped"]
 
 
-def test_an_old_leader_refuses_a_new_field_and_an_old_follower_warns():
+def test_every_leader_refuses_a_field_that_a_member_would_drop():
     async def run():
         machines = iter([Counters(), Counters(), WithFees()])
         async with Cluster(3, machine=lambda: next(machines)) as cluster:
-            old, new = cluster.nodes["n1"], cluster.nodes["n3"]
+            new = cluster.nodes["n3"]
             await cluster.transfer_leadership("n1")
             assert (await new.propose(AddWithFee("a", 100))).result == 100  # The field has its default.
             with pytest.raises(CommandInvalid, match="would drop these fields: fee"):
                 await new.propose(AddWithFee("a", 100, fee=10))
             # Every node of the old version drops the same field, so this proposal is consistent.
             assert (await cluster.nodes["n2"].propose(AddWithFee("a", 1))).result == 101
-            await asyncio.sleep(61)  # The time is virtual. A node warns at most once a minute.
-            with capture_logs() as logs:
-                await cluster.transfer_leadership("n3")
-                for _ in range(3):
-                    await new.propose(AddWithFee("a", 100, fee=10))
-                for node in (old, cluster.nodes["n2"]):
-                    await node.read(lambda: None)
-            assert dropped(logs) == [["fee"], ["fee"]]
+            await cluster.transfer_leadership("n3")
+            with pytest.raises(CommandInvalid, match="on n1, n2 does not know the field fee"):
+                await new.propose(AddWithFee("a", 100, fee=10))
+            assert (await new.propose(AddWithFee("a", 100))).result == 201
 
     simulate(run())
 

@@ -8,8 +8,8 @@ from typing import Annotated
 import msgspec
 import pytest
 
-from fencepost import CommandInvalid, FencepostError, MachineTooOld, NoLeader, OutcomeUnknown
-from fencepost.runtime.embedding.applying.program import KINDS_BYTES_MAX, Program
+from fencepost import Busy, CommandInvalid, MachineTooOld, NoLeader, OutcomeUnknown
+from fencepost.runtime.embedding.applying.program import KINDS_BYTES_MAX, Policy, Program
 from fencepost.runtime.embedding.codec import MsgpackCodec
 
 from ...waiting import eventually_async
@@ -72,22 +72,26 @@ async def test_a_new_kind_is_refused_until_every_connected_member_knows_it():
 def test_kinds_are_announced_only_if_tags_tell_all_of_them_and_fit_in_a_handshake():
     long = msgspec.defstruct("Long", [], tag="x" * KINDS_BYTES_MAX)
     types = (Annotated[Add | Reset, msgspec.Meta(title="t")], Add | int, dict, Add | long)
-    assert [Program(Old(), MsgpackCodec(each)).kinds for each in types] == [("Add", "Reset"), (), (), ()]
+    assert [Program(Old(), MsgpackCodec(each), MsgpackCodec(), Policy()).kinds for each in types] == [
+        ("Add", "Reset"),
+        (),
+        (),
+        (),
+    ]
 
 
 @simulated
-async def test_a_member_that_was_absent_stops_at_a_new_kind_because_the_majority_can_do_without_it():
+async def test_a_new_kind_waits_for_a_member_that_is_absent_also_under_a_leader_that_has_never_met_it():
     async with Fleet(NewTyped, NewTyped, OldTyped) as fleet:
-        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n3"].propose(Add())
         await fleet.stop("n3")
-        await fleet.lines("n1")
-        await fleet.nodes["n1"].propose(Reset())
-        await fleet.start("n3")
-        with pytest.raises(FencepostError, match="deploy the one that proposed the command"):
-            await fleet.nodes["n3"].stopped()
-        assert await fleet.lines("n2") == ["Reset"]
+        await fleet.restart("n1", "n2")
+        with pytest.raises(Busy, match="does not admit commands of the kind Reset yet; n3 is not connected"):
+            await fleet.nodes["n1"].propose(Reset(), timeout_s=3)
+        waiting = asyncio.ensure_future(fleet.nodes["n1"].propose(Reset()))
         await fleet.deploy(NewTyped, "n3")
-        assert await fleet.lines("n3") == ["Reset"]
+        await waiting
+        assert await fleet.lines("n3") == ["Add", "Reset"]
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"])

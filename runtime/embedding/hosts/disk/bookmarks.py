@@ -14,6 +14,7 @@ import msgspec
 from .....base.errors import StateMismatch, StorageCorrupt, StorageFormatUnknown
 from .....outbox.state.codec import Enqueued
 from ...applying.applier import Executed
+from ...applying.marks import Marks
 from ...applying.snapshot_head import Position
 
 _HEAD = b"fpb\x01"
@@ -36,9 +37,12 @@ class Bookmark(NamedTuple):
     position: Position
     version: int
     results: dict[int, Executed]
-    """By log index, for the commands that have an id, or were rejected or skipped."""
+    """By log index, for the commands that have an id, or had no effect."""
     enqueued: dict[int, Sequence[Enqueued]] | None = None
     """By log index, what the batch has enqueued. A replay has to give that to the outbox again."""
+    marks: Marks | None = None
+    """From feature level 7. With them, this node casts the same votes after a restart."""
+    build: str = ""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -46,7 +50,7 @@ _decode = msgspec.msgpack.Decoder(Bookmark).decode
 
 
 def encode_bookmark(bookmark: Bookmark) -> bytes:
-    return _HEAD + _encode(bookmark)
+    return _HEAD + _encode(bookmark if bookmark.marks else bookmark[:-2])
 
 
 def decode_bookmark(data: bytes) -> Bookmark:

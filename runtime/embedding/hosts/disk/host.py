@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from .....base.errors import SnapshotFailed, StorageError, StorageFull
+from .....base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from .....raft.core.entry import EntryKind, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.runner import run_on
@@ -55,9 +55,7 @@ class DiskHost:
         self._reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"))
         loop.observe(Trimmer(self.state, loop))
         home = Home(directory.cluster_id, directory.incarnation, directory.node_id, directory.instance_id)
-        head = self._adopted[0]
-        position = head.disk.position if head and head.disk else Position()
-        self._run(partial(self.state.open, home, loop.raft.log.last_index, position))
+        self._run(partial(self.state.open, home, loop.raft.log.last_index, _position_in(self._adopted[0])))
 
     def stop(self) -> None:
         self.state.closing = True
@@ -78,7 +76,12 @@ class DiskHost:
 
     def wants(self, job: Job) -> bool:
         is_replay = job.entries[0].index <= self.state.stored.index
-        return job.ends_at_point or is_replay or any(entry.kind == EntryKind.EMBEDDED for entry in job.entries)
+        scans = job.orders.scans
+        return (
+            job.ends_at_point
+            or is_replay
+            or any(each.kind == EntryKind.EMBEDDED or each.index in scans for each in job.entries)
+        )
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
         self._run(partial(self.state.apply_batch, job), done)
@@ -113,18 +116,34 @@ class DiskHost:
         head = self._adopted[0]
         return head is None or head.disk is None or head.disk.whole
 
-    def install(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+    @property
+    def is_empty(self) -> bool:
+        return self.state.was_empty
+
+    def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
         """That snapshot is durable, so a crash only repeats this."""
-        (head, ids), self._adopted = self._adopted, (None, Ids())
-        state, store = self.state, self._site.snapshots
+        adopted, self._adopted = self._adopted, (None, Ids())
+        self._run(partial(self._install, snapshot, adopted, is_wrong), done)
 
-        def install() -> str:
-            if state.adopt(head, ids, lambda: store.body(snapshot) if snapshot else ()):
-                return ""
-            how = "behind this node's snapshot" if state.stored.index else "missing"
-            return f"the state of {self.applier.name} is {how}"
+    def _install(self, snapshot: Snapshot | None, prepared: _Prepared, is_wrong: bool) -> str:
+        state = self.state
+        if snapshot is None or state.adopt(*prepared, partial(self._site.read_snapshot, snapshot), is_wrong):
+            return ""
+        how = "behind this node's snapshot" if state.stored.index else "missing"
+        return f"the state of {state.name} is {how}"
 
-        self._run(install, done)
+    def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+        last_index = self._site.loop.raft.log.last_index
+
+        def rewind() -> str:
+            try:
+                prepared = self._site.read_snapshot(snapshot, self.prepare) if snapshot else (None, Ids())
+            except NotFound:
+                return "the snapshot from which to rebuild the state was deleted"
+            self.state.reopen(last_index, _position_in(prepared[0]))
+            return self._install(snapshot, prepared, False)
+
+        self._run(rewind, done)
 
     # -- the thread ---------------------------------------------------------------------------------
 
@@ -150,6 +169,10 @@ class DiskHost:
                 loop.fail(_disk_failure(error, self.applier.name) if isinstance(error, OSError) else error)
 
         self._runner.run(job, loop.guarded(ended))
+
+
+def _position_in(head: Head | None) -> Position:
+    return head.disk.position if head and head.disk else Position()
 
 
 def _disk_failure(error: OSError, name: str) -> StorageError:

@@ -10,13 +10,13 @@ from typing import Any, Generic, TypeVar
 
 from .....base.errors import NotFound, SnapshotFailed
 from .....outbox.state.codec import Enqueued
-from .....raft.core.entry import Entry, EntryKind
+from .....raft.core.entry import Entry
 from .....raft.node.apply.plain_log import PlainLog
-from .....raft.node.snapshot_format import decode_snapshot, skip
-from ...applying.applier import SKIPPED, WITHOUT_RESULT, Executed, ProposalApplier, short_text
+from ...applying.applier import WITHOUT_RESULT, Executed, ProposalApplier, has_effect, short_text
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
-from ...applying.envelope import REJECTED
+from ...applying.envelope import APPLIED, Status
+from ...applying.marks import NOT_EXECUTED, Marks, mark_of, mark_of_scan, without_result
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
 from ...protocols import DiskStateMachine
 from .bookmarks import Bookmark, Home, check_belongs, decode_bookmark, encode_bookmark, mismatch
@@ -25,9 +25,9 @@ from .sharing import SharedUse, StateCopy
 C = TypeVar("C")
 R = TypeVar("R")
 
-_EMBEDDED = int(EntryKind.EMBEDDED)
-_REPLAY_DIGEST_VERSION = 0x81
-"""Marks a digest that lacks the application's part, because its files are ahead. Only equal versions are compared."""
+_PARTIAL_DIGEST_VERSION = 0x81
+"""Marks a digest that lacks the application's part, because its files are ahead or a copy. Only equal versions are
+compared."""
 
 
 class Closing(Exception):
@@ -41,6 +41,7 @@ class DiskState(Generic[C, R]):
 
     def __init__(self, machine: DiskStateMachine[C, R], applier: ProposalApplier[C, R]) -> None:
         self._machine = machine
+        self._comparing: Any = machine
         self.applier = applier
         self.name = applier.name
         self.position = Position()
@@ -51,8 +52,10 @@ class DiskState(Generic[C, R]):
         """The size of the bookmarks since the last capture."""
         self.closing = False
         self.is_open = False
-        self._replayed: dict[int, Executed] = {}
-        self._replayed_enqueued: dict[int, Sequence[Enqueued]] = {}
+        self.was_empty = True
+        """Whether the files held no entry when they were opened."""
+        self._forget_bookmarks()
+        self._compares = False
         self._batch: dict[int, Executed] = {}
         self._last: Entry | None = None
         self._committing = threading.Lock()
@@ -73,6 +76,10 @@ class DiskState(Generic[C, R]):
                     reached = newest.position.index
                     self._replayed |= newest.results
                     self._replayed_enqueued |= newest.enqueued or {}
+                    is_own = newest.build == self.applier.program.build
+                    marks = newest.marks or {}
+                    self._replayed_marks |= marks if is_own else {at: without_result(marks[at]) for at in marks}
+        self.was_empty = newest is None
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
             self.applier.program.require(newest.version, f"the state of {self.name}")
@@ -80,13 +87,28 @@ class DiskState(Generic[C, R]):
                 raise mismatch(self.name, "is ahead of the data directory, which must be an older copy")
             self.stored = newest.position
 
-    def adopt(self, head: Head | None, ids: Ids, body: Callable[[], Iterable[bytes]]) -> bool:
-        """Go on from a snapshot, and install its ``body`` if the files are behind it. False if they stay behind."""
+    def reopen(self, last_index: int, snapshot_position: Position) -> None:
+        """Closing rolls the batch back."""
+        self.close()
+        self.position = self.stored = Position()
+        self.applier.continue_from(None, Ids())
+        self._forget_bookmarks()
+        self.open(self._home, last_index, snapshot_position)
+
+    def _forget_bookmarks(self) -> None:
+        self._replayed: dict[int, Executed] = {}
+        self._replayed_enqueued: dict[int, Sequence[Enqueued]] = {}
+        self._replayed_marks: Marks = {}
+
+    def adopt(
+        self, head: Head | None, ids: Ids, read: Callable[[Callable[[Iterator[bytes]], None]], None], is_wrong: bool
+    ) -> bool:
+        """Go on from a snapshot, and ``read`` it if the files are behind it or wrong. False if they stay so."""
         if head is None or head.disk is None:
-            return True
+            return not is_wrong
         self.applier.continue_from(head, ids)
         self.position, whole = head.disk[:2]
-        if self.stored.index >= self.position.index:
+        if self.stored.index >= self.position.index and not is_wrong:
             self._check_entry(self.position)
             return True
         if not whole:
@@ -97,11 +119,11 @@ class DiskState(Generic[C, R]):
             with self._alone(), self.applier.naming("restore"):
                 own = self._until_closing(islice(chunks, 1 + head.id_chunks, None))
                 self._machine.restore(own, self.position.index, bookmark)
-                self.stored, self._replayed, self._replayed_enqueued = self.position, {}, {}
+                self.stored = self.position
+                self._forget_bookmarks()
 
-        readers = {int(kind): install if kind == _EMBEDDED else skip for kind in EntryKind}
         try:
-            decode_snapshot(body(), readers, optional=readers.keys() - {_EMBEDDED})
+            read(install)
         except NotFound:  # Newer snapshots have displaced this one.
             return False
         return True
@@ -135,44 +157,67 @@ class DiskState(Generic[C, R]):
     # -- applying -----------------------------------------------------------------------------------
 
     def apply_batch(self, job: Job) -> Batch:
-        """Apply and commit a batch. After a failure, which may have left a part of a command, nothing is committed."""
+        """Apply and commit a batch. If a failure may have left a part of a command, nothing is committed."""
         self._batch, self._last = {}, None
+        self._compares = job.orders.votes and self.applier.program.compares
         first = job.entries[0].index
         if 0 <= (at := self.stored.index - first) < len(job.entries):
             self._check_entry(_position_of(job.entries[at]))
-        batch = run_batch(self.applier, job, self._apply)
-        if batch.failure is not None:
+        batch = run_batch(self.applier, job, self._apply, self._scan)
+        if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
-        self._commit(job.snapshot_index, batch.enqueued)
+        self._commit(job.snapshot_index, batch)
         if reaches_point(job, batch):
-            is_replay = self.stored != self.position
-            batch.digest = self.applier.own_digest(_REPLAY_DIGEST_VERSION) if is_replay else self.applier.state_digest()
+            is_partial = self.stored != self.position or job.orders.is_copy
+            batch.digest = (
+                self.applier.own_digest(_PARTIAL_DIGEST_VERSION) if is_partial else self.applier.state_digest()
+            )
         return batch
 
-    def _apply(self, entry: Entry) -> bytes:
+    def _apply(self, entry: Entry, batch: Batch) -> bytes:
         applier, index = self.applier, entry.index
         if index <= self.stored.index:
-            result = applier.apply(entry, self._replayed.pop(index, WITHOUT_RESULT))
-            applier.enqueued = self._replayed_enqueued.pop(index, ())
-        else:
-            result = applier.apply(entry)
-            # A result without an id is never asked for again.
-            if (executed := applier.executed) and (applier.had_id or executed is SKIPPED or executed[0] == REJECTED):
-                self._batch[index] = executed
-        if applier.executed:
-            self._last = entry
+            return self._replay(entry, batch)
+        result = applier.apply(entry)
+        if (executed := applier.executed) is None:
+            if self._compares:
+                batch.marks[index] = NOT_EXECUTED
+            return result
+        self._last, is_applied = entry, executed[0] == APPLIED or has_effect(executed)
+        if applier.had_id or not is_applied:  # Nobody can ask for the result of a command without an id.
+            self._batch[index] = executed
+        if self._compares:
+            batch.marks[index] = mark_of(is_applied, self._comparing._written(), executed[1], applier.enqueued)
         return result
 
-    def _commit(self, snapshot_index: int, enqueued: dict[int, Sequence[Enqueued]]) -> None:
+    def _replay(self, entry: Entry, batch: Batch) -> bytes:
+        applier, index = self.applier, entry.index
+        result = applier.apply(entry, self._replayed.pop(index, WITHOUT_RESULT))
+        applier.enqueued = self._replayed_enqueued.pop(index, ())
+        if mark := self._replayed_marks.pop(index, 0):
+            batch.marks[index] = mark
+        if executed := applier.executed:
+            self._last = entry
+            if index in applier.orders.abandoned and executed[0] not in (Status.ABANDONED, Status.INVALID):
+                batch.contradicted = batch.contradicted or index
+        return result
+
+    def _scan(self, entry: Entry, batch: Batch) -> None:
+        """Files that are ahead no longer have the rows of that entry."""
+        if self._compares and entry.index > self.stored.index and (scan := self.applier.orders.scans.get(entry.index)):
+            hashed, cursor = self._comparing._scan(scan.table, scan.after)
+            batch.marks[entry.index], batch.scanned = mark_of_scan(hashed), (entry.index, cursor)
+
+    def _commit(self, snapshot_index: int, batch: Batch) -> None:
         if self.closing:  # The directory may have a new node by now.
             raise Closing
         if (last := self._last) is None:
             return
         position = self.position = _position_of(last)
         if position.index > self.stored.index:
-            bookmark = encode_bookmark(
-                Bookmark(self._home, self.stored.index, position, self.applier.version, self._batch, enqueued)
-            )
+            applier, marks = self.applier, batch.marks if self._compares else None
+            fields = self._home, self.stored.index, position, applier.version, self._batch, batch.enqueued
+            bookmark = encode_bookmark(Bookmark(*fields, marks, applier.program.build))
             with self._committing:
                 self._machine.commit(position.index, bookmark, min(snapshot_index + 1, position.index))
                 self.stored = position
@@ -206,13 +251,17 @@ class DiskState(Generic[C, R]):
 
     @contextmanager
     def view(self, *, with_index: bool) -> Iterator[tuple[Any, int]]:
-        """On any thread, the machine's view. ``with_index`` waits for a running commit to learn the view's position."""
+        """On any thread, the machine's view, and an index that it is not ahead of.
+
+        ``with_index`` waits for a running commit, and makes that index exact.
+        """
         with self._readers.shared(), ExitStack() as stack:
             if self.closing:
                 raise Closing
             with self._committing if with_index else ExitStack():
-                opened = stack.enter_context(self._machine.view()), self.stored.index
-            yield opened
+                view = stack.enter_context(self._machine.view())
+                index = self.stored.index if with_index else max(self.stored.index, self.position.index)
+            yield view, index
 
 
 def _position_of(entry: Entry) -> Position:

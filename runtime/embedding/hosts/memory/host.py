@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from .....base.errors import SnapshotFailed
+from .....base.errors import NotFound, SnapshotFailed
 from .....raft.core.entry import Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.budget import BUDGET_NS
@@ -19,9 +19,12 @@ class MemoryHost:
     batch_ns = BUDGET_NS
     adopted_is_whole = True
     is_closing = False
+    is_empty = True
 
-    def __init__(self, applier: EmbeddedMachine[Any, Any]) -> None:
+    def __init__(self, applier: EmbeddedMachine[Any, Any], initial: Callable[[], Iterable[bytes]]) -> None:
+        """``initial`` gives a snapshot of the application's state from before the first entry."""
         self.applier = applier
+        self._initial = initial
 
     @property
     def snapshot_bytes(self) -> int:
@@ -35,17 +38,42 @@ class MemoryHost:
         return self.applier.version
 
     def start(self, site: Site) -> None:
-        pass
+        self._site = site
 
-    def install(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+    def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
         done("")
+
+    def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+        site, applier, runner = self._site, self.applier, self._site.make_runner("rebuilding")
+        ids = applier.ids
+
+        def load() -> tuple[Prepared | None, list[bytes]]:
+            prepared = site.read_snapshot(snapshot, applier.prepare) if snapshot else None
+            return (prepared, []) if prepared and prepared.head else (None, list(self._initial()))
+
+        def loaded(result: Any, error: BaseException | None) -> None:
+            if site.loop.stopped or applier.ids is not ids:  # A received snapshot has replaced the state meanwhile.
+                return
+            if isinstance(error, NotFound):
+                return done("the snapshot from which to rebuild the state was deleted")
+            if error is not None:
+                return site.loop.fail(error)
+            if result[0] is not None:
+                applier.adopt(result[0])
+            else:
+                applier.restore_application(result[1])
+                applier.forget_entries()
+            return done("")
+
+        runner.run(load, site.loop.guarded(loaded))
+        runner.stop()
 
     def wants(self, job: Job) -> bool:
         return True
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
         applier = self.applier
-        batch = run_batch(applier, job, applier.apply if applier.intercept is None else applier.apply_intercepted)
+        batch = run_batch(applier, job, lambda entry, _: (applier.intercept or applier.apply)(entry), lambda *_: None)
         if reaches_point(job, batch):
             batch.digest = applier.state_digest()
         done(batch)

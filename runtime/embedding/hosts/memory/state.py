@@ -29,12 +29,9 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     intercept: Callable[[Entry], bytes] | None = None
     """Called instead of :meth:`apply`, until a snapshot replaces the state."""
 
-    def apply_intercepted(self, entry: Entry) -> bytes:
-        return (self.intercept or self.apply)(entry)
-
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
-        head = write_head(self.applied, self.ids, self.version)
+        head = write_head(self.applied, self.ids, self.version, undone=list(self._undone))
         try:
             given = self._machine.snapshot()
         except Exception as error:

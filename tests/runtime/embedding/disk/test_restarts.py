@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from fencepost import FencepostError, Node, ProposalRejected, StateMismatch, StorageError
+from fencepost import CommandInvalid, Node, ProposalRejected, StateMismatch, StorageError
 
 from ....cli.running import run
 from ..support import Counters
@@ -70,7 +70,7 @@ async def test_bookmarks_are_deleted_once_a_snapshot_covers_them(monkeypatch):
 
 
 @simulated
-async def test_digests_agree_over_a_replay_and_stop_a_node_whose_files_differ():
+async def test_digests_agree_over_a_replay_and_a_node_whose_files_differ_takes_a_copy():
     async with accounts(3) as cluster:
         leader, name = cluster.nodes[await cluster.leader()], await cluster.follower()
         await asyncio.gather(*[leader.propose(1) for _ in range(1100)])
@@ -80,10 +80,12 @@ async def test_digests_agree_over_a_replay_and_stop_a_node_whose_files_differ():
         assert await cluster.nodes[name].read(int) == 1100
         cluster.machines[name].balance += 1
         await asyncio.gather(*[leader.propose(1) for _ in range(1000)])
-        with pytest.raises(FencepostError) as raised:
-            await cluster.nodes[name].stopped()
-        assert raised.value.code == "STATE_DIVERGED"
-        await cluster.stop(name)
+        await pass_time(2)
+        assert await cluster.nodes[name].read(int) == 2100
+        assert [each.calls.count("restore") for each in cluster.files.values()] == [
+            each == name for each in cluster.names
+        ]
+        assert leader._started.server.health.findings() == []
 
 
 @pytest.mark.parametrize(
@@ -203,5 +205,7 @@ async def test_a_skipped_command_stays_skipped_when_it_is_no_longer_listed():
         await cluster.nodes["n1"].propose(1)
         del cluster._options["skip_entries"]
         await cluster.restart()
-        assert (await cluster.nodes["n1"].propose(5, id="skipped")).result == 6
+        with pytest.raises(CommandInvalid, match="skip_entries"):
+            await cluster.nodes["n1"].propose(5, id="skipped")
+        assert await cluster.nodes["n1"].read(int) == 1
         assert (await anext(cluster.nodes["n1"].entries())).command == 1

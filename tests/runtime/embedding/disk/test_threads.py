@@ -16,15 +16,17 @@ from .support import accounts, pass_time, simulated
 async def test_a_slow_machine_refuses_proposals_and_keeps_its_leader():
     async with accounts(3) as cluster:
         node = cluster.nodes[await cluster.leader()]
-        term, runner = node.status.term, node._started.server.staging.host._runner
-        quick, runner.duration_ns = runner.duration_ns, lambda: 2 * SECOND
+        term = node.status.term
+        for each in cluster.nodes.values():
+            slow_down(each, 2)
         await node.propose(1)
         errors = []
         for _ in range(100):
             errors += await asyncio.gather(node.propose(1, timeout_s=0.2), return_exceptions=True)
-            assert node.status.commit_index - node.status.applied_index <= 3
+            assert node.status.commit_index - node.status.applied_index <= 4  # One of them records the outcomes.
         assert {Busy, OutcomeUnknown} <= set(map(type, errors))
-        runner.duration_ns = quick
+        for each in cluster.nodes.values():
+            slow_down(each, 0)
         await pass_time(3)
         assert await node.read(int) <= 1 + sum(type(error) is not Busy for error in errors)
         assert (node.status.role, node.status.term) == ("leader", term)
@@ -83,7 +85,7 @@ async def test_a_machine_that_hangs_is_neither_ready_nor_healthy_until_it_has_ca
         assert [each.message.split()[0] for each in findings()] == hanging
         await pass_time(4)
         assert all(node.status.ready for node in cluster.nodes.values())
-        assert (findings(), leader.status.term) == ([], term)
+        assert (findings(), leader.status.term) == ([], term + (hanging == ["n1"]))  # It hands over if that helps.
 
 
 @simulated

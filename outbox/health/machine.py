@@ -1,0 +1,28 @@
+"""The findings about the application's machine, from what the log records of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from ..status import Finding, Severity
+from .facts import Facts
+
+_DISMISS = "fencepost machine dismiss"
+
+
+def of_machine(facts: Facts) -> Iterator[Finding]:
+    """None of them stops work, so each fails only the strict check."""
+    record, found = facts.machine, partial(Finding, "cluster", facts.cluster_id, Severity.ATTENTION)
+    if record.abandoned:
+        last, count = record.abandoned[-1], record.abandoned_count
+        how_many = "a command was" if count == 1 else f"{count:,} commands were"
+        message = f"{how_many} abandoned, because apply raised; at entry {last.index}, {last.error}"
+        yield found("abandoned", message, f"correct the program, then:  {_DISMISS}")
+    if (failed := record.failed_migration) and failed.version > facts.machine_version:
+        why = failed.error or "it is listed in skip_entries"
+        message = f"the migration to version {failed.version} failed, and changed nothing: {why}"
+        yield found("migration-failed", message, f"release a corrected one, or correct the data and run:  {_DISMISS}")
+    if record.split:
+        message = f"the replicas differ, and are no longer compared: {record.split}"
+        yield found("split", message, "make apply deterministic, then choose a state:  fencepost machine keep NODE")

@@ -1,0 +1,181 @@
+"""The leader's rule: from the voters' ballots to the next verdict (docs/machines.md). No clock and no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from ....raft.core.configuration import Configuration
+from ....raft.core.messages import Ballot, Outcomes
+from ....raft.core.quorum import VoteResult, quorum_value, vote_result
+from ....raft.node.apply.verdicts import Abandoned, Split
+from ..applying.marks import ENQUEUES, agree, is_known, without_result
+
+
+class Tally(NamedTuple):
+    """What the leader knows."""
+
+    leader: str
+    configuration: Configuration
+    ballots: Mapping[str, Ballot]
+    """The latest of each voter that has sent one."""
+    awaited: Collection[str]
+    """The connected voters that can be expected to vote soon."""
+    absent: Collection[str]
+    """The voters that are not connected."""
+    same_build: bool
+    compares: bool
+    """False while the replicas are split."""
+    decided: int
+    abandoned: Collection[int]
+    term_start: int
+
+
+class Settle(NamedTuple):
+    outcomes: Outcomes
+    at_once: bool
+    """Whether the results may be shown before the record is committed."""
+
+
+class Wait(NamedTuple):
+    """More votes are needed for this entry. ``otherwise`` is what to do if they do not come in time."""
+
+    entry: int
+    otherwise: Settle | Abandoned | Split
+
+
+def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
+    """Decide about the first entries after ``tally.decided``. None if there is nothing to decide."""
+    ballots, decided = tally.ballots, tally.decided
+    if not ballots:
+        return None
+    furthest = max(ballots.values(), key=lambda each: each.applied)
+    if furthest.applied > decided:  # A node applies only what is settled, or needs no votes.
+        return Settle(_outcomes(tally, furthest, furthest.applied, firm=furthest.firm), at_once=True)
+    votes = {node: first for node, each in ballots.items() if (first := _first_vote(each, tally))}
+    if not votes:
+        return None
+    index = min(votes.values())
+    voted = {node: ballots[node] for node, first in votes.items() if first == index}
+    failed = [node for node, each in voted.items() if index not in each.marks and each.abandons]
+    if failed and _is_majority(tally, failed):
+        return _abandoned(voted[node] for node in failed)
+    camps = _camps(tally, index, {node: each for node, each in voted.items() if index in each.marks})
+    for camp in camps:
+        if _is_majority(tally, counted := _independent(index, camp)):
+            through = quorum_value(tally.configuration, _agreement(tally, index, counted))
+            return Settle(_outcomes(tally, next(iter(counted.values())), through, firm=True), tally.same_build)
+    return _without_majority(tally, index, camps, [voted[node] for node in failed], voted.keys())
+
+
+def _without_majority(
+    tally: Tally, index: int, camps: list[dict[str, Ballot]], failed: list[Ballot], voted: Collection[str]
+) -> Settle | Abandoned | Split | Wait | None:
+    verdict: Settle | Abandoned | Split
+    # An absent voter matters if it could break a tie, or if it may have shown a result under an earlier leader.
+    needs_absent = index < tally.term_start
+    if len(camps) > 1 and tally.same_build:
+        verdict = Split(f"entry {index} has different outcomes on {' and on '.join(map(', '.join, camps))}")
+        needs_absent = True
+    elif camps:
+        # A success prevails over failures, because only a node that has succeeded can give the others its state.
+        camp = max(camps, key=lambda each: (len(each), tally.leader in each))
+        reference = max(camp.values(), key=lambda each: is_known(each.marks[index]))
+        others = {node: each for node, each in tally.ballots.items() if node in tally.awaited and node in voted}
+        through = max(index, min(_agreement(tally, index, {"": reference} | others).values()))
+        is_majority = _is_majority(tally, camp) and len(camps) == 1
+        verdict = Settle(_outcomes(tally, reference, through, firm=False), is_majority and tally.same_build)
+        needs_absent &= not is_majority
+    elif failed and any(each.votes for each in failed):
+        verdict = _abandoned(failed)
+    else:
+        return None
+    is_open = any(node not in voted for node in tally.awaited) or (needs_absent and tally.absent)
+    return Wait(index, verdict) if is_open else verdict
+
+
+def _first_vote(ballot: Ballot, tally: Tally) -> int:
+    """The first undecided entry about which the ballot says anything, or 0."""
+    for index in ballot.marks if ballot.votes else ():
+        if index > tally.decided:
+            return index
+    # A command in ``skip_entries`` is abandoned on the operator's word, even if it has been settled.
+    is_open = ballot.failed_index > tally.decided or not ballot.error
+    return ballot.failed_index if is_open and ballot.failed_index not in tally.abandoned else 0
+
+
+def _camps(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> list[dict[str, Ballot]]:
+    """Group the nodes by their outcome. One that does not know its mark joins every group."""
+    camps: list[dict[str, Ballot]] = []
+    unknown = {node: each for node, each in ballots.items() if not (tally.compares and is_known(each.marks[index]))}
+    for node in sorted(ballots.keys() - unknown.keys()):
+        mark = ballots[node].marks[index]
+        for camp in camps:
+            if all(agree(mark, each.marks[index], same_build=tally.same_build) for each in camp.values()):
+                camp[node] = ballots[node]
+                break
+        else:
+            camps.append({node: ballots[node]})
+    return [camp | unknown for camp in camps] or ([unknown] if unknown else [])
+
+
+def _independent(index: int, camp: Mapping[str, Ballot]) -> dict[str, Ballot]:
+    """Leave out each copy whose state comes from the same node as another's, and those that do not know their mark."""
+    known = {node: each for node, each in camp.items() if is_known(each.marks[index])}
+    by_origin = {_origin(node, camp): node for node in known}
+    return {node: camp[node] for node in by_origin.values()} or dict(camp)
+
+
+def _origin(node: str, ballots: Mapping[str, Ballot]) -> str:
+    passed: list[str] = []
+    while node not in passed and node in ballots and ballots[node].source:
+        passed.append(node)
+        node = ballots[node].source
+    return min(passed[passed.index(node) :]) if node in passed else node
+
+
+def _agreement(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> dict[str, int]:
+    """For each of these nodes, up to which entry it has the outcomes of the first of them."""
+    reference, *_ = ballots.values()
+    reached = {}
+    for node, ballot in ballots.items():
+        reached[node] = min(ballot.staged, reference.staged)
+        for at, mark in reference.marks.items() if tally.compares and ballot is not reference else ():
+            other = ballot.marks.get(at, mark)
+            is_same = other == mark or (
+                is_known(mark) == is_known(other) and agree(mark, other, same_build=tally.same_build)
+            )
+            if at > index and not is_same:
+                reached[node] = min(reached[node], at - 1)
+                break
+    return reached
+
+
+def _outcomes(tally: Tally, ballot: Ballot, through: int, *, firm: bool) -> Outcomes:
+    marks = {index: mark for index, mark in ballot.marks.items() if tally.decided < index <= through}
+    if not tally.compares:
+        marks = {index: mark & ENQUEUES for index, mark in marks.items()}
+    elif not tally.same_build:
+        marks = {index: without_result(mark) for index, mark in marks.items()}
+    return Outcomes(tally.decided, max(tally.decided, ballot.after), through, marks, ballot.build, firm, 0)
+
+
+def _abandoned(failed: Iterable[Ballot]) -> Abandoned:
+    ballot = min(failed, key=lambda each: each.error)
+    return Abandoned(ballot.failed_index, ballot.error, ballot.failed_version, ballot.build)
+
+
+def _is_majority(tally: Tally, nodes: Iterable[str]) -> bool:
+    return vote_result(tally.configuration, dict.fromkeys(nodes, True)) is VoteResult.WON
+
+
+def split_for(ballots: Mapping[str, Ballot], voters: Collection[str], split_index: int) -> Split | None:
+    """Whether the nodes that have given way must go on with their own states."""
+    differing = {node: each for node, each in sorted(ballots.items()) if each.differs_at > split_index}
+    for node, each in differing.items():
+        if each.disputes and node in voters:
+            return Split(f"on {node}, {each.difference}")
+    if differing and all(node in ballots and not ballots[node].able for node in voters):
+        node, each = next(iter(differing.items()))
+        return Split(f"no voter has a state that matches the log; on {node}, {each.difference}")
+    return None

@@ -1,0 +1,326 @@
+"""Every node's side of the verdicts (``Referee``): it follows them, votes, and gives way (docs/machines.md)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from ....base.logs import get_logger
+from ....raft.core.entry import Entry, Snapshot
+from ....raft.core.events import Role, RoleChange
+from ....raft.core.messages import Ballot, Message, Outcomes
+from ....raft.node.apply.verdicts import Abandoned, Keep, Settled, Split, Verdict
+from ....raft.node.loop import RaftLoop
+from ....raft.node.observers import LoopObserver
+from ..applying.applier import CannotApply, Orders
+from ..applying.batches import Batch
+from ..applying.marks import ENQUEUES, Marks, agree, unpack
+from ..hosts.staging import Staging
+from .docket import Docket
+from .repair import COPIES_MAX, Repair
+
+_LOG = get_logger("fencepost.embedding")
+
+EARLY_MAX = 256
+"""How many announcements are kept while an earlier one is missing. The log's record replaces any that is lost."""
+
+
+class Witness(LoopObserver):
+    def __init__(
+        self,
+        loop: RaftLoop,
+        staging: Staging,
+        docket: Docket,
+        repair: Repair,
+        send: Callable[[str, Message], None],
+        judge: Callable[[], None],
+    ) -> None:
+        """``judge`` is called in place of sending a ballot, if this node leads."""
+        self._loop, self._staging, self._docket, self._repair = loop, staging, docket, repair
+        self._send, self._judge = send, judge
+        self._program = staging.applier.program
+        self._premature = repair.premature(staging.applier.skip_entries)
+        self._known: deque[Outcomes | Settled] = deque()
+        """The cluster's outcomes from the staged index on, in order. A record is unpacked when it is needed."""
+        self._early: deque[Outcomes] = deque(maxlen=EARLY_MAX)
+        self._settled = docket.record.settled
+        self._told = self._needs_reading = self._vote_at = self._weak_through = 0
+        self.skipped: set[int] = set()
+        """The entries from before feature level 7 that this node has skipped by its own setting."""
+        self.last_command = 0
+        """The staged index after the last batch that had one of the machine's entries."""
+        self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
+        """The last scan that this node has made, and where the next one would begin."""
+        self._begin(loop.applier.last_applied)
+
+    def _begin(self, index: int) -> None:
+        self._from = self._marks_after = index
+        self._marks: Marks = {}
+        """This node's own, from ``_marks_after`` on. Those that the log has recorded are dropped."""
+        self._unsettled: deque[tuple[int, int]] = deque()
+
+    # -- Referee ------------------------------------------------------------------------------------
+
+    def look_ahead(self, index: int, older: Iterable[Entry] = ()) -> None:
+        if found := self._docket.read(index, older):
+            for at, verdict in found:
+                self._follow(at, verdict)
+            self._check()
+        elif self._staging.failure is not None:
+            self._check()
+
+    def orders(self, index: int) -> tuple[Orders, int]:
+        docket = self._docket
+        admitted, last = docket.program_at(index)
+        rules, votes = (admitted.rules, admitted.votes) if admitted else (0, False)
+        orders = Orders(
+            rules=rules,
+            votes=votes,
+            abandoned=docket.abandoned,
+            premature=self._premature,
+            scans=docket.scans,
+            is_silent=partial(_is_silent, tuple(self._known_up_to(index + self._loop.applier.point_entries))),
+            is_copy=bool(self._source()),
+        )
+        return orders, last
+
+    def safe_index(self) -> int:
+        return self._docket.safe_index()
+
+    def cleared_index(self) -> int:
+        if self._repair.standing.differs_at:
+            return 0
+        return self._unsettled[0][0] - 1 if self._unsettled else self._staging.reached_index
+
+    def staged(self, orders: Orders, batch: Batch) -> None:
+        self._marks |= batch.marks
+        if batch.results:
+            self.last_command = batch.last_index
+        if batch.scanned is not None:
+            self.next_scan = batch.scanned
+        if not orders.rules and batch.results:
+            self.skipped |= self._staging.applier.skipped_locally
+        if orders.votes:
+            self._unsettled += batch.marks.items()
+        if batch.contradicted:
+            self._applied_anyway(batch.contradicted)
+        if (failure := batch.failure) is not None and failure.error and self.survives(failure):
+            _LOG.error("apply_failed", index=failure.index, error=failure.error, exc_info=failure.__cause__)
+        self._check()
+        if failure is not None or (orders.votes and batch.marks):
+            self._vote()
+
+    def survives(self, failure: CannotApply) -> bool:
+        admitted, _ = self._docket.program_at(failure.index)
+        return admitted is not None and (not failure.error or (admitted.votes and self._program.abandons))
+
+    def installed(self, *, is_copy: bool, had_given_way: bool) -> None:
+        raft, index = self._loop.raft, self._loop.applier.last_applied
+        if is_copy and (had_given_way or self._program.compares):
+            source = (raft.leader or "?") if self._program.compares else ""
+            self._repair.copied(index, source, had_given_way=had_given_way)
+        elif self._repair.standing.differs_at and self._staging.host.is_empty:  # The wrong files were moved away.
+            self._repair.is_sound_again()
+        self._show()
+
+    # -- the cluster's outcomes ---------------------------------------------------------------------
+
+    def _follow(self, at: int, verdict: Verdict) -> None:
+        standing, staging = self._repair.standing, self._staging
+        if isinstance(verdict, Settled):
+            self._learn(verdict)
+            self._drop_marks(verdict.through)
+        elif isinstance(verdict, Abandoned):
+            if staging.failure is not None and staging.failure.index == verdict.index:
+                staging.go_on()
+            elif self._from < verdict.index <= staging.reached_index and verdict.index not in self.skipped:
+                self._applied_anyway(verdict.index)
+        elif isinstance(verdict, Keep) and verdict.node != self._loop.raft.node_id:
+            self._repair.is_sound_again()
+            self._repair.begin_anew()
+            self.give_way(at + 1, f"an operator has chosen the state of {verdict.node}")
+        elif isinstance(verdict, Split | Keep) and 0 < standing.differs_at <= at:
+            self._repair.is_sound_again()
+            self._show()
+
+    def told(self, peer: str, outcomes: Outcomes) -> None:
+        """The leader announces outcomes on which a majority agrees."""
+        if peer == self._loop.raft.leader:
+            self._needs_reading = max(self._needs_reading, outcomes.read_index)
+            self._told = outcomes.through
+            self._early.append(outcomes)
+            self._learn()
+            self._check()
+            self._staging.wake()
+
+    def _learn(self, record: Settled | None = None) -> None:
+        if record is not None and record.through > self._settled:
+            self._known.append(record)
+            self._settled = record.through
+        early = self._early
+        while early and early[0].after <= max(self._settled, self._loop.applier.last_applied):
+            if (outcomes := early.popleft()).through > self._settled:
+                self._known.append(outcomes)
+                self._settled = outcomes.through
+
+    def _known_up_to(self, index: int) -> Iterable[Outcomes]:
+        for at in range(len(self._known)):
+            if isinstance(each := self._known[at], Settled):
+                marks = unpack(each.after, each.marks)
+                each = self._known[at] = Outcomes(0, each.after, each.through, marks, each.build, each.firm, 0)
+            yield each
+            if each.through >= index:
+                break
+
+    def _check(self) -> None:
+        """Compare this node's outcomes with the cluster's, as far as both are known."""
+        unsettled, staging, void_through = self._unsettled, self._staging, self._docket.record.split_index
+        while self._known and not self._repair.standing.differs_at:
+            known = next(iter(self._known_up_to(0)))
+            marks, same_build = known.marks, known.build == self._program.build
+            while unsettled and unsettled[0][0] <= known.through:
+                index, own = unsettled[0]
+                theirs = marks.get(index, 0)
+                if own != theirs and index > void_through and not agree(own, theirs, same_build=same_build):
+                    return self._differs(index, known)
+                unsettled.popleft()
+            if not known.firm:
+                self._weak_through = known.through
+            if known.through > staging.reached_index:
+                break
+            self._known.popleft()
+        if (failure := staging.failure) and self._fails_alone(failure) and not self._loop.applier.stalled:
+            self._show()
+        return None
+
+    def _fails_alone(self, failure: CannotApply) -> bool:
+        # An announcement can overtake the record that abandons the entry.
+        is_settled = failure.index <= self._settled and self._docket.read_index >= self._needs_reading
+        return is_settled and bool(failure.error) and self.survives(failure)
+
+    # -- giving way ---------------------------------------------------------------------------------
+
+    def _differs(self, index: int, known: Outcomes) -> None:
+        scan, same_build = self._docket.scans.get(index), known.build == self._program.build
+        if scan is None:
+            difference = f"entry {index} has another outcome than the cluster's"
+        else:
+            what = f"the rows of the table {scan.table} differ" if scan.table else "the schema differs"
+            difference = f"{what} from the cluster's, at entry {index}"
+        if not same_build:
+            library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
+            difference += f", which came from another program{library}"
+        # If a command gives another outcome on each fresh copy, then the program is not deterministic.
+        repeats = scan is None and self._repair.standing.copies >= COPIES_MAX
+        self.give_way(index, difference, disputes=same_build and (repeats or not known.firm))
+
+    def _applied_anyway(self, index: int) -> None:
+        if index > self._docket.record.split_index:
+            self.give_way(index, f"entry {index} was applied, and the cluster has abandoned it")
+
+    def give_way(self, index: int, difference: str, *, disputes: bool = False) -> None:
+        if not self._repair.standing.differs_at:
+            self._repair.differs(index, difference, disputes=disputes)
+            self._show()
+
+    def _show(self) -> None:
+        """Bring the machine's condition up to date, and ask for a copy if one would help."""
+        standing, failure, may_copy = self._repair.standing, self._staging.failure, self._repair.may_copy
+        waits = "this node waits for a copy of the state"
+        if standing.disputes:
+            waits = "no majority confirms the cluster's state, so this node waits for a verdict"
+        elif not may_copy:
+            waits = f"{COPIES_MAX} copies have not helped, so this node waits until a member's program changes"
+        if standing.differs_at:
+            index = min(standing.differs_at, self._docket.read_index)
+            self._staging.give_way(f"its state differs: {standing.difference}; {waits}", index, wants_copy=may_copy)
+        elif failure is not None and self._fails_alone(failure):
+            reason = f"{failure}; {waits}" if failure.copy_helps else str(failure)
+            self._staging.give_way(reason, failure.index, wants_copy=may_copy and failure.copy_helps)
+        else:
+            self._staging.is_sound()
+        self._vote_at = 0
+
+    # -- voting -------------------------------------------------------------------------------------
+
+    def ballot(self, decided: int) -> Ballot:
+        """``decided`` is the index up to which the leader needs no marks."""
+        applier, staging, standing = self._loop.applier, self._staging, self._repair.standing
+        after, failure = max(self._marks_after, decided), staging.failure
+        marks = {index: mark for index, mark in self._marks.items() if index > after}
+        admitted, _ = self._docket.program_at(staging.reached_index + 1)
+        is_wrong = standing.differs_at > 0
+        if is_wrong:
+            marks, failure = {index: mark for index, mark in marks.items() if index <= applier.last_applied}, None
+        return Ballot(
+            after=after,
+            applied=applier.last_applied,
+            staged=applier.last_applied if is_wrong else staging.reached_index,
+            marks=marks,
+            firm=self._weak_through <= after,
+            votes=bool(self._unsettled) or bool(admitted and admitted.votes),
+            able=not applier.stalled,
+            build=self._program.build,
+            source=self._source(),
+            copied_at=standing.copied_at,
+            failed_index=failure.index if failure else 0,
+            failed_version=failure.version if failure else 0,
+            error=failure.error if failure else "",
+            abandons=failure is not None and self.survives(failure),
+            differs_at=standing.differs_at,
+            difference=standing.difference,
+            disputes=standing.disputes,
+        )
+
+    def is_firm_since(self, index: int) -> bool:
+        return self._from < index and self._weak_through < index
+
+    def _source(self) -> str:
+        standing = self._repair.standing
+        return standing.source if standing.copied_at >= self._docket.record.compared_index else ""
+
+    def _vote(self) -> None:
+        raft = self._loop.raft
+        self._vote_at = self._loop.now() + raft.options.heartbeat_interval
+        if raft.role is Role.LEADER:
+            self._judge()
+            return
+        admitted = self._docket.record.admitted
+        has_news = self._unsettled or self._staging.failure or self._repair.standing.differs_at
+        if raft.leader and admitted and (admitted.votes or has_news):
+            self._send(raft.leader, self.ballot(self._told))
+
+    def _drop_marks(self, through: int) -> None:
+        if through > self._marks_after:
+            self._marks_after = through
+            self._marks = {index: mark for index, mark in self._marks.items() if index > through}
+
+    # -- LoopObserver -------------------------------------------------------------------------------
+
+    def role_changed(self, change: RoleChange) -> None:
+        self._told = self._vote_at = 0
+        self._early.clear()
+
+    def restored(self, snapshot: Snapshot) -> None:
+        if snapshot.last_index > self._docket.read_index:
+            self._docket.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)
+        self._settled = max(self._settled, self._docket.record.settled)
+        self._begin(snapshot.last_index)
+
+    def before_turn_ends(self, now: int) -> None:
+        if now < self._vote_at:
+            return
+        raft, may_copy = self._loop.raft, self._repair.may_copy
+        self._repair.review(is_sound=not self._loop.applier.stalled)
+        if self._repair.may_copy != may_copy:
+            self._show()
+        self._drop_marks(min(raft.log.previous_index, self._loop.applier.last_applied))
+        self._docket.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
+        self.skipped = {index for index in self.skipped if index > raft.log.previous_index}
+        self._vote()
+
+
+def _is_silent(known: tuple[Outcomes, ...], index: int) -> bool:
+    """Whether the cluster has settled that this entry enqueues nothing."""
+    return any(each.known_after < index <= each.through and not each.marks.get(index, 0) & ENQUEUES for each in known)
