@@ -44,6 +44,7 @@ def _owes_commit_notice(state: RaftState, progress: Progress) -> bool:
     return (
         progress.state is ProgressState.REPLICATE
         and not progress.in_flight
+        and progress.next_index > state.log.previous_index  # Otherwise no heartbeat can tell it.
         and progress.commit_sent < min(state.commit_index, progress.match_index)
     )
 

@@ -154,7 +154,8 @@ class Stalled(NamedTuple):
     """The sender applies no entries, or lags. It repeats this while that lasts. Handled outside the core."""
 
     reason: str
-    """Empty in the answer of a node that is not stalled and has applied ``failed_index``."""
+    """Empty in the answer of a node that is not stalled and has applied ``failed_index``, and with the index 0 once the
+    trouble has ended."""
     failed_index: int
     """The entry that its state machine failed on, or 0 if it waits for a state or lags."""
     replayed: bool

@@ -5,9 +5,17 @@ The client, embedded nodes and the HTTP API all retry, and all use this rule.
 
 from __future__ import annotations
 
-from ...base.errors import FencepostError, OperationIdReused, OutcomeUnknown, ResultLost, WrongState
+from ...base.errors import (
+    FencepostError,
+    OperationIdReused,
+    OutcomeUnknown,
+    ProposalAbandoned,
+    ProposalRejected,
+    ResultLost,
+    WrongState,
+)
 
-_COVERS_ALL_TRIES = (OperationIdReused, ResultLost, WrongState, OutcomeUnknown)
+_COVERS_ALL_TRIES = (OperationIdReused, ProposalAbandoned, ProposalRejected, ResultLost, WrongState, OutcomeUnknown)
 
 
 def after_unknown(unknown: OutcomeUnknown | None, later: FencepostError) -> FencepostError:

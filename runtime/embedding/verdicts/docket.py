@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.step import NEVER, Raft
 from ....raft.node.apply.cluster import decode_change
-from ....raft.node.apply.verdicts import Abandoned, Admitted, MachineRecord, Scan, Verdict, record_after
+from ....raft.node.apply.verdicts import Abandoned, Admitted, MachineRecord, Scan, Settled, Verdict, record_after
 
 _CLUSTER = int(EntryKind.CLUSTER)
 
@@ -23,7 +23,10 @@ class Docket:
         self._safe = self._safe_later = self._needed = 0
         log = raft.log
         tail = log.slice(max(raft.commit_index + 1, log.window_start), log.last_index)
-        self._doubts = [(each.index, entry) for entry, each in _verdicts(tail) if isinstance(each, Abandoned)]
+        unconfirmed = list(_verdicts(tail))
+        self.hints = [each for _, each in unconfirmed if isinstance(each, Settled)]
+        """The last records before this node stopped. They say what entries have enqueued, even if they never commit."""
+        self._doubts = [(each.index, entry) for entry, each in unconfirmed if isinstance(each, Abandoned)]
         """The entries whose abandonment may have been committed just before this node stopped, each with its record."""
 
     def continue_from(self, index: int, record: MachineRecord) -> None:

@@ -65,9 +65,9 @@ class StallWatch(LoopObserver):
         self._heard.put(peer, report)
         self._loop.wake()
         applier = self._loop.applier
-        if not report.reason:
+        if not report.reason and report.failed_index:
             self._appended_by_itself = False
-        elif 0 < report.failed_index <= applier.last_applied and not applier.stalled:
+        elif report.reason and 0 < report.failed_index <= applier.last_applied and not applier.stalled:
             self._network.send(peer, report._replace(reason=""))
 
     def _trouble(self) -> str:
@@ -97,7 +97,9 @@ class StallWatch(LoopObserver):
             self._appended_by_itself = failure is not None and 0 < loop.raft.term_start_index < failure.index
         self._logged = reason
         if not self._trouble():
-            self._untroubled_at = now
+            if self._report_at:
+                self._tell(Stalled("", 0, False, False))
+            self._untroubled_at, self._report_at = now, 0
             return
         if failure is not None and not failure.version and self._majority_has_applied(failure):
             loop.soon(partial(self._stop, failure))
@@ -108,14 +110,16 @@ class StallWatch(LoopObserver):
             loop.event_loop.call_later(wait_ns / 1e9, loop.guarded(self._stop), failure)
         if now >= self._report_at:
             self._report_at = now + loop.raft.options.heartbeat_interval
-            own = self.reports()[loop.raft.node_id]
-            for peer in filter(self._network.identities.machine_versions.get, self._peers()):
-                self._network.send(peer, own)
+            self._tell(self.reports()[loop.raft.node_id])
         # By this time, a member that lags for the same reason, such as a long migration, has said so.
         has_lagged = now >= self._untroubled_at + loop.raft.options.election_timeout
         cannot_lead = reason or has_lagged or loop.applier.last_applied < loop.raft.term_start_index
         if loop.raft.role is Role.LEADER and cannot_lead and now >= self._hand_over_at:
             self._hand_over(now)
+
+    def _tell(self, report: Stalled) -> None:
+        for peer in filter(self._network.identities.machine_versions.get, self._peers()):
+            self._network.send(peer, report)
 
     def _peers(self) -> list[str]:
         return [node for node in self._loop.raft.configuration.members if node != self._loop.raft.node_id]

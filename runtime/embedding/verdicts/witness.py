@@ -10,6 +10,7 @@ from ....base.logs import get_logger
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Ballot, Message, Outcomes
+from ....raft.node.apply.backlog import PIECE_ENTRIES
 from ....raft.node.apply.verdicts import Abandoned, Keep, Settled, Split, Verdict
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
@@ -43,6 +44,7 @@ class Witness(LoopObserver):
         self._premature = repair.premature(staging.applier.skip_entries)
         self._known: deque[Outcomes | Settled] = deque()
         """The cluster's outcomes from the staged index on, in order. A record is unpacked when it is needed."""
+        self._hints = [_unpacked(each) for each in docket.hints]
         self._early: deque[Outcomes] = deque(maxlen=EARLY_MAX)
         self._settled = docket.record.settled
         self._told = self._needs_reading = self._vote_at = self._weak_through = 0
@@ -80,7 +82,7 @@ class Witness(LoopObserver):
             abandoned=docket.abandoned,
             premature=self._premature,
             scans=docket.scans,
-            is_silent=partial(_is_silent, tuple(self._known_up_to(index + self._loop.applier.point_entries))),
+            is_silent=partial(_is_silent, (*self._known_up_to(index + PIECE_ENTRIES), *self._hints)),
             is_copy=bool(self._source()),
         )
         return orders, last
@@ -167,8 +169,7 @@ class Witness(LoopObserver):
     def _known_up_to(self, index: int) -> Iterable[Outcomes]:
         for at in range(len(self._known)):
             if isinstance(each := self._known[at], Settled):
-                marks = unpack(each.after, each.marks)
-                each = self._known[at] = Outcomes(0, each.after, each.through, marks, each.build, each.firm, 0)
+                each = self._known[at] = _unpacked(each)
             yield each
             if each.through >= index:
                 break
@@ -319,6 +320,11 @@ class Witness(LoopObserver):
         self._docket.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
         self.skipped = {index for index in self.skipped if index > raft.log.previous_index}
         self._vote()
+
+
+def _unpacked(record: Settled) -> Outcomes:
+    marks = unpack(record.after, record.marks)
+    return Outcomes(0, record.after, record.through, marks, record.build, record.firm, 0)
 
 
 def _is_silent(known: tuple[Outcomes, ...], index: int) -> bool:

@@ -88,7 +88,7 @@ def simulated(test):
 
     @functools.wraps(test)
     def run(**arguments):
-        simulate(test(**arguments), timeout_s=600)
+        simulate(test(**arguments), timeout_s=300)
 
     return run
 

@@ -121,7 +121,7 @@ async def test_an_ending_that_the_machine_does_not_take_keeps_its_place_until_th
 @both
 @simulated
 async def test_a_skipped_ending_fails_and_can_be_redriven(on_disk):
-    async with (shop := Shop(on_disk)).running(1) as cluster:
+    async with (shop := Shop(on_disk)).running(1, on_error="stop") as cluster:
         shop.error_at_ending = KeyError
         await shop.propose(Pay("ann", id="a"))
         await asyncio.gather((node := cluster.nodes["n1"]).stopped(), return_exceptions=True)

@@ -1,0 +1,73 @@
+"""What a later release replays, or a command repeats, enqueues nothing new."""
+
+from __future__ import annotations
+
+import pytest
+
+from fencepost import ApplyContext, ProposalAbandoned
+
+from ..disk.support import pass_time, simulated
+from .support import Pay, Settled, Shop, both
+
+
+@both
+@pytest.mark.parametrize(("nodes", "pause_s"), [(1, 0), (3, 1)])
+@simulated
+async def test_a_release_that_adds_an_enqueue_does_not_send_it_for_old_entries(on_disk, nodes, pause_s):
+    async with (shop := Shop(on_disk)).running(nodes) as cluster:
+        await (await shop.command(Pay("ann", id="first"))).result()
+        await shop.propose(Pay("bob", times=0))  # The next release enqueues for this.
+        await pass_time(pause_s)
+        await cluster.stop(*cluster.names, hand_over=not pause_s)
+        for path in cluster.folder.glob("*.state*"):
+            path.unlink()
+        act = shop.act
+        shop.act = lambda context, change, note: act(
+            context, Pay("cy") if change == Pay("bob", times=0) else change, note
+        )
+        await cluster.start()
+        new = await shop.command(Pay("bob", times=0))
+        await shop.endings()
+        assert shop.paid == ["first", new.operation_id]
+
+
+@simulated
+async def test_a_repeated_ending_enqueues_under_the_same_default_ids():
+    shop, refunds = Shop(), []
+    act = shop.act
+
+    def refunding(context: ApplyContext, change, note):
+        if isinstance(change, Settled) and change.ending.command_id in "ab":
+            refunds.append(shop.pay.enqueue(context, shop.payout("refund")))
+        act(context, change, note)
+
+    shop.act = refunding
+    async with shop.running(1):
+        for name in "ab":
+            await shop.propose(Pay("nobody", id=name))
+            await shop.endings()
+        await shop.client.redrive("a")
+        await shop.endings()
+        assert refunds[0] == refunds[2] != refunds[1]
+        assert shop.paid == refunds[:2]
+
+
+@pytest.mark.slow
+@simulated
+async def test_an_abandoned_ending_is_tried_again_and_an_abandoned_command_enqueues_nothing():
+    shop = Shop(on_disk=True)
+    act = shop.act
+
+    def failing(context: ApplyContext, change, note):
+        act(context, change, note)
+        if change == Pay("eve"):
+            raise KeyError("eve")
+
+    shop.act, shop.error_at_ending = failing, KeyError
+    async with shop.running():
+        with pytest.raises(ProposalAbandoned):
+            await shop.propose(Pay("eve"))
+        await (await shop.command(Pay("ann", id="a"))).result()
+        await pass_time(3)
+        shop.error_at_ending = None
+        assert (await shop.endings(), shop.paid) == ([["a", "succeeded", "ann"]], ["a"])

@@ -1,0 +1,88 @@
+"""The leader's rule, case by case."""
+
+from __future__ import annotations
+
+import pytest
+
+from fencepost.raft.core.configuration import Configuration
+from fencepost.raft.core.messages import Ballot
+from fencepost.raft.node.apply.verdicts import Abandoned, Split
+from fencepost.runtime.embedding.applying.marks import mark_of
+from fencepost.runtime.embedding.verdicts.decide import Settle, Tally, Wait, decide
+
+X, Y = mark_of(True, 1, b"", ()), mark_of(True, 2, b"", ())
+X_WITH_MORE = mark_of(True, 1, b"more", ())
+BLANK = Ballot(10, 10, 10, {}, True, True, True, "build", "", 0, 0, 0, "", False, 0, "", False)
+FAILED = BLANK._replace(failed_index=11, error="KeyError: 1", abandons=True)
+STOPPED = FAILED._replace(abandons=False, able=False)
+WITHOUT_STATE = BLANK._replace(able=False)
+DOWN = None
+
+
+def has(*marks, **more):
+    return BLANK._replace(staged=10 + len(marks), marks=dict(enumerate(marks, 11)), **more)
+
+
+def verdict(*given, same_build=True, term_start=5, compares=True):
+    nodes = dict(zip("abcde", given, strict=False))
+    ballots = {node: each for node, each in nodes.items() if each}
+    awaited, absent = [node for node in ballots if ballots[node].able], nodes.keys() - ballots.keys()
+    tally = Tally("a", Configuration(tuple(nodes)), ballots, awaited, absent, same_build, compares, 10, (), term_start)
+    return words(decide(tally))
+
+
+def words(decision):
+    match decision:
+        case Wait(_, otherwise):
+            return f"wait, or else {words(otherwise)}"
+        case Settle(outcomes, at_once):
+            marks = "".join({X >> 32: "x", Y >> 32: "y"}.get(each >> 32, "?") for each in outcomes.marks.values())
+            return f"{'tell' if at_once else 'record'} {marks}{'' if outcomes.firm else ' weakly'}"
+    return {Abandoned: "abandon", Split: "split"}.get(type(decision))
+
+
+@pytest.mark.parametrize(
+    ("ballots", "expected"),
+    [
+        ((BLANK, BLANK, BLANK), None),
+        ((has(X),), "tell x"),
+        ((has(X, Y, X), has(X, Y), BLANK), "tell xy"),
+        ((has(X, Y), has(X, X), BLANK), "tell x"),
+        ((has(X), has(Y), has(Y)), "tell y"),
+        ((has(X), BLANK, DOWN), "wait, or else record x weakly"),
+        ((has(X), has(Y), BLANK), "wait, or else split"),
+        ((has(X), has(Y), DOWN), "wait, or else split"),
+        ((has(X), has(Y), has(X_WITH_MORE)), "split"),
+        ((has(X), has(X), has(Y), has(Y), BLANK), "wait, or else split"),
+        ((FAILED, FAILED, has(X)), "abandon"),
+        ((FAILED, FAILED, DOWN), "abandon"),
+        ((FAILED, BLANK, DOWN), "wait, or else abandon"),
+        ((FAILED, has(X), DOWN), "record x weakly"),
+        ((FAILED, WITHOUT_STATE, WITHOUT_STATE), "abandon"),
+        ((has(X, Y), STOPPED, STOPPED), "record xy weakly"),
+        ((STOPPED, STOPPED, STOPPED), None),
+        ((FAILED, has(X, applied=11), FAILED), "tell x"),
+        ((has(X), has(X, source="a"), BLANK), "wait, or else tell x weakly"),
+        ((has(X), has(X, source="a"), has(Y)), "split"),
+        ((has(X, source="c"), has(X, source="c"), has(Y)), "split"),
+        ((has(Y), has(X, source="a"), has(X)), "tell x"),
+        ((has(X), has(0), DOWN), "tell x weakly"),
+    ],
+)
+def test_nodes_of_one_build(ballots, expected):
+    assert verdict(*ballots) == expected
+
+
+def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_their_results():
+    assert verdict(has(X), has(X_WITH_MORE), BLANK, same_build=False) == "record x"
+    assert verdict(has(Y), has(X), DOWN, same_build=False) == "record y weakly"
+
+
+def test_an_absent_voter_is_awaited_for_an_entry_of_an_earlier_term():
+    assert verdict(FAILED, WITHOUT_STATE, DOWN) == "abandon"
+    assert verdict(FAILED, WITHOUT_STATE, DOWN, term_start=12) == "wait, or else abandon"
+
+
+def test_split_replicas_vote_only_on_whether_an_entry_fails():
+    assert verdict(has(X), has(Y), BLANK, compares=False) == "tell ?"
+    assert verdict(has(X), FAILED, FAILED, compares=False) == "abandon"
