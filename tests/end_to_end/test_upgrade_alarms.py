@@ -23,10 +23,10 @@ from .support import LEDGER, STEADY, command, on_every_node, read_table
 
 pytestmark = pytest.mark.endure
 
-RELEASE = RELEASES["0.5.0"]
+RELEASE = RELEASES["0.6.0"]
 PROGRAM = Path(__file__).with_name("upgraded_program.py")
 SOURCE = '[sources.app]\nkind = "sqlite"\npath = "shop.db"\n'
-DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "outbox": SOURCE}
+DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "store": "", "outbox": SOURCE}
 ROWS_AHEAD = 16
 
 
@@ -104,9 +104,11 @@ def init_source(cluster):
 
 @pytest.mark.parametrize("kind", DEFINITIONS)
 async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind):
-    """A server takes rows from a source. An embedding program has a machine in memory, or an outbox and a source."""
+    """A server takes rows from a source. An embedding program has a machine in memory, a store that gets endings, or
+    an outbox and a source.
+    """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
-    old_cli, has_source = (*released, *node_command()), kind != "machine"
+    old_cli, has_source = (*released, *node_command()), kind in ("server", "outbox")
     # As with NodeSettings, the files name no level, and so the cluster raises its own when it is founded.
     cluster = make_cluster(
         command=(*released, *new), initial_level=1, definitions=STEADY + SNAPSHOTS + DEFINITIONS[kind]

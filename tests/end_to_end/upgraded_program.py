@@ -1,6 +1,6 @@
-"""An embedding program that keeps its own cluster busy until SIGTERM. It runs on 0.5.0 too.
+"""An embedding program that keeps its own cluster busy until SIGTERM. It runs on 0.6.0 too.
 
-Its arguments are ``machine`` or ``outbox`` and, as the last one, the node's file. It lists what was acknowledged.
+Its arguments are ``machine``, ``store`` or ``outbox`` and, last, the node's file. It lists what was acknowledged.
 """
 
 import asyncio
@@ -14,6 +14,8 @@ from collections import Counter
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+
+import msgspec
 
 import fencepost
 from fencepost.jepsen.cluster.local import end_with_parent
@@ -56,6 +58,35 @@ def credit(context: fencepost.EffectContext, payload: dict, database: sqlite3.Co
     database.execute("INSERT INTO entries VALUES (?)", [context.operation_id])
 
 
+class Sent(msgspec.Struct, tag=True):
+    ending: fencepost.Ending[str, None]
+
+
+letters = fencepost.Outbox()
+letters.handlers("post", guarantee="keyed")
+
+
+@letters.effect(resource="post", on_end=Sent)
+async def send(context: fencepost.EffectContext, name: str) -> None:
+    pass
+
+
+def store(database: sqlite3.Connection, context: fencepost.ApplyContext, command: str | Sent) -> int:
+    if isinstance(command, Sent):
+        return database.execute("UPDATE letters SET ends = ends + 1 WHERE id = ?", [command.ending.command_id]).rowcount
+    return database.execute("INSERT INTO letters VALUES (?, 0)", [send.enqueue(context, command)]).rowcount
+
+
+def make_node(kind, tally):
+    if kind == "outbox":
+        return fencepost.Node(CONFIGURATION, outbox=outbox)
+    if kind == "machine":
+        return fencepost.Node(CONFIGURATION, tally)
+    schema = "CREATE TABLE letters (id TEXT PRIMARY KEY, ends INTEGER NOT NULL)"
+    machine = fencepost.SqliteMachine(CONFIGURATION.with_suffix(".letters"), schema=schema, apply=store)
+    return fencepost.Node(CONFIGURATION, machine, outbox=letters)
+
+
 async def submit(name):
     await (await outbox.submit(credit, {"cents": 1}, id=name)).result(timeout_s=120)
 
@@ -68,7 +99,7 @@ async def main(kind):
     stopping = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
     tally = Tally()
-    node = fencepost.Node(CONFIGURATION, tally) if kind == "machine" else fencepost.Node(CONFIGURATION, outbox=outbox)
+    node = make_node(kind, tally)
     async with node:
         with ACKNOWLEDGED.open("a+", buffering=1) as acknowledged:
             if kind == "machine":
@@ -76,7 +107,7 @@ async def main(kind):
                 assert await node.read(lambda: all(tally.counts[name] == 1 for name in earlier), timeout_s=120)
             while not stopping.is_set():
                 names = [uuid.uuid4().hex for _ in range(4)]
-                await asyncio.gather(*map(partial(propose, node) if kind == "machine" else submit, names))
+                await asyncio.gather(*map(submit if kind == "outbox" else partial(propose, node), names))
                 print(*names, file=acknowledged)
                 with suppress(TimeoutError):
                     await asyncio.wait_for(stopping.wait(), 0.1)

@@ -66,7 +66,7 @@ class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
     command: bytes
 
 
-class Delivery(Envelope, frozen=True, omit_defaults=True):
+class Delivery(Envelope, frozen=True):
     """A command that a leader has made of an ending (``endings.py``), under the id of its follow-up.
 
     Leaders refuse it from a client. It needs ``MACHINES_LEVEL``.
@@ -126,6 +126,8 @@ _results = msgspec.msgpack.Decoder(ApplyResult)
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
+    if type(envelope) is Delivery and not envelope.origin:  # Release 0.6.0 would ignore an entry with that field.
+        return _HEAD + _encoder.encode(msgspec.structs.astuple(envelope)[:-1])
     return _HEAD + _encoder.encode(envelope)
 
 
