@@ -9,7 +9,7 @@ from fencepost.jepsen.sim import node as sim_node
 from fencepost.jepsen.sim.net import transport as sim_transport
 from fencepost.raft.core import level as level_module
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.level import LevelUnsupported
+from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, LevelUnsupported
 from fencepost.raft.node.apply.cluster import RaiseLevel, encode_change, level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
@@ -22,7 +22,8 @@ from ..raft.node.snapshots_helpers import SMALL, work
 from ..world import World
 from .members_helpers import add
 
-LATER = "feature level 7, which needs fencepost 9.9"
+NEXT_LEVEL = SUPPORTED_LEVEL + 1
+LATER = f"feature level {NEXT_LEVEL}, which needs fencepost 9.9"
 
 
 @pytest.fixture
@@ -56,14 +57,14 @@ def levels(world):
     return {node.levels.level for node in world.up()}
 
 
-@pytest.mark.parametrize(("configured", "make"), [(0, World), (6, without_n3)])
+@pytest.mark.parametrize(("configured", "make"), [(0, World), (SUPPORTED_LEVEL, without_n3)])
 def test_new_cluster_records_its_feature_level_in_its_first_log_entry(initial_level, configured, make):
     initial_level(configured)
     with make() as world:
         leader = world.leader()
         assert leader.applier.cluster.state.level_index == 1
-        assert world.reply(leader, "status")["feature_level"] == 6
-        assert levels(world) == {node.directory.level for node in world.up()} == {6}
+        assert world.reply(leader, "status")["feature_level"] == SUPPORTED_LEVEL
+        assert levels(world) == {node.directory.level for node in world.up()} == {SUPPORTED_LEVEL}
 
 
 @pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
@@ -81,7 +82,7 @@ def test_feature_level_of_a_new_cluster_rises_even_after_restarts_if_no_level_is
             assert world.error(leader, "cert.revoke", serial="1").code == "NOT_LEADER"
         else:
             world.start("n3")
-        assert levels(world) == {6}
+        assert levels(world) == {SUPPORTED_LEVEL}
 
 
 def test_level_of_a_new_cluster_rises_no_higher_than_every_voter_supports(initial_level, announced):
@@ -126,8 +127,8 @@ def test_feature_level_rises_only_on_request_if_the_cluster_had_a_member_of_an_o
         leader = world.lead("n4")
         world.reply(leader, "cluster.upgrade", dry_run=True)
         assert levels(world) == {1}
-        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": 6}
-        assert levels(world) == {6}
+        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": SUPPORTED_LEVEL}
+        assert levels(world) == {SUPPORTED_LEVEL}
 
 
 @pytest.mark.parametrize("configured", [0, 2])
@@ -167,7 +168,7 @@ def test_a_level_that_arrives_in_a_snapshot_is_recorded_at_once():
         assert node.directory.level == 1
         add(world, leader, "n4", learner=True)
         world.settle_log()
-        assert (node.directory.level, node.levels.known.level) == (6, 6)
+        assert (node.directory.level, node.levels.known.level) == (SUPPORTED_LEVEL, SUPPORTED_LEVEL)
 
 
 def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
@@ -176,12 +177,13 @@ def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
         leader = world.leader()
         old = world.join("n4")
         world.advance(0.2)
-        assert "needs fencepost 0.6.0" in world.error(leader, "member.add", node="n4", address="n4:1").message
+        message = world.error(leader, "member.add", node="n4", address="n4:1").message
+        assert f"needs fencepost {FIRST_VERSIONS[SUPPORTED_LEVEL]}" in message
         assert (old.raft.log.last_index, leader.raft.configuration.learners) == (0, ())
 
 
 def test_node_stops_when_its_peers_use_a_feature_level_that_it_does_not_support(announced):
-    announced["n1"] = {"supported_level": 7, "level": 7, "level_needs": "9.9"}
+    announced["n1"] = {"supported_level": NEXT_LEVEL, "level": NEXT_LEVEL, "level_needs": "9.9"}
     with without_n3() as world:
         node = world.nodes["n2"]
         world.until(node.loop.failed.done)
@@ -194,9 +196,10 @@ def test_node_stops_when_its_peers_use_a_feature_level_that_it_does_not_support(
 def test_unsupported_level_in_the_log_or_a_snapshot_leaves_the_state_unchanged():
     applier = Applier({EntryKind.EMBEDDED: PlainLog()})
     with pytest.raises(LevelUnsupported, match=LATER):
-        applier.apply([Entry(1, 1, EntryKind.CLUSTER, 0, encode_change(RaiseLevel(7, "9.9")))])
+        applier.apply([Entry(1, 1, EntryKind.CLUSTER, 0, encode_change(RaiseLevel(NEXT_LEVEL, "9.9")))])
     for unknown_machines in ([], [(9, [b"?"])]):
-        later = [(4, [b'{"level":7,"needs":"9.9","tokens":7}']), (3, PlainLog().snapshot()), *unknown_machines]
+        state = b'{"level":%d,"needs":"9.9","tokens":7}' % NEXT_LEVEL
+        later = [(4, [state]), (3, PlainLog().snapshot()), *unknown_machines]
         with pytest.raises(LevelUnsupported, match=LATER):
             applier.prepare(encode_snapshot(later))
     assert (applier.last_applied, applier.cluster.level) == (0, 1)
@@ -209,9 +212,9 @@ def test_data_directory_with_an_unsupported_feature_level_is_left_untouched(tmp_
     def files():
         return {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file() and path.name != "lock"}
 
-    monkeypatch.setitem(level_module.FIRST_VERSIONS, 7, "9.9")
+    monkeypatch.setitem(level_module.FIRST_VERSIONS, NEXT_LEVEL, "9.9")
     directory = open_directory()
-    directory.record_level(7)
+    directory.record_level(NEXT_LEVEL)
     directory.close()
     before = files()
     with pytest.raises(LevelUnsupported, match=LATER):

@@ -10,6 +10,7 @@ import pytest
 from fencepost.base.errors import OutcomeUnknown
 from fencepost.base.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.outbox.requests import Wait
+from fencepost.raft.core.level import SUPPORTED_LEVEL
 from fencepost.transport.tls.credentials import Credentials
 
 from ..waiting import eventually_async
@@ -62,7 +63,7 @@ async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(m
 
     async def check_access(operation_id):
         cluster.start("n1")
-        assert (await cluster.ready())["feature_level"] == 6
+        assert (await cluster.ready())["feature_level"] == SUPPORTED_LEVEL
         async with cluster.client(credentials=shop) as client:
             assert (await client.submit(credit(operation_id))).state == "succeeded"
             with pytest.raises(PermissionDenied, match="submit:mail"):

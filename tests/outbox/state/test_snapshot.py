@@ -7,7 +7,7 @@ import pytest
 from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.machine import OutboxMachine
-from fencepost.outbox.state.snapshot import COMMANDS_PER_CHUNK
+from fencepost.outbox.state.snapshot import COMMANDS_PER_CHUNK, FORMAT_VERSION
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
 
@@ -133,4 +133,4 @@ def test_missing_or_additional_chunks_are_found(script: Script, mangle: object) 
 def test_newer_format_is_refused_as_unknown(script: Script) -> None:
     head, *rest = script.machine.snapshot()
     with pytest.raises(StorageFormatUnknown):
-        OutboxMachine().restore([head[:1] + b"\x09" + head[2:], *rest])
+        OutboxMachine().restore([head[:1] + bytes([FORMAT_VERSION + 1]) + head[2:], *rest])
