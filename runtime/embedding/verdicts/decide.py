@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ....raft.core.configuration import Configuration
 from ....raft.core.messages import Ballot, Outcomes
 from ....raft.core.quorum import VoteResult, quorum_value, vote_result
-from ....raft.node.apply.verdicts import Abandoned, Split
+from ....raft.node.apply.verdicts import Abandoned, Scan, Split
 from ..applying.marks import ENQUEUES, agree, is_known, without_result
 
 
@@ -29,6 +29,7 @@ class Tally(NamedTuple):
     decided: int
     abandoned: Collection[int]
     term_start: int
+    scans: Mapping[int, Scan]
 
 
 class Settle(NamedTuple):
@@ -75,7 +76,8 @@ def _without_majority(
     # An absent voter matters if it could break a tie, or if it may have shown a result under an earlier leader.
     needs_absent = index < tally.term_start
     if len(camps) > 1 and tally.same_build:
-        verdict = Split(f"entry {index} has different outcomes on {' and on '.join(map(', '.join, camps))}")
+        sides = " and on ".join(map(", ".join, camps))
+        verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
         needs_absent = True
     elif camps:
         # A success prevails over failures, because only a node that has succeeded can give the others its state.
@@ -92,6 +94,13 @@ def _without_majority(
         return None
     is_open = any(node not in voted for node in tally.awaited) or (needs_absent and tally.absent)
     return Wait(index, verdict) if is_open else verdict
+
+
+def subject_of(index: int, scans: Mapping[int, Scan]) -> str:
+    """What the mark of an entry stands for, in the words of a finding."""
+    if (scan := scans.get(index)) is None:
+        return f"the outcome of entry {index}"
+    return f"the table {scan.table} at entry {index}" if scan.table else f"the schema at entry {index}"
 
 
 def _first_vote(ballot: Ballot, tally: Tally) -> int:

@@ -121,6 +121,7 @@ class Judge(LoopObserver):
             decided=self._decided,
             abandoned=self._docket.abandoned,
             term_start=raft.term_start_index,
+            scans=self._docket.scans,
         )
 
     def _follow(self, decision: Settle | Abandoned | Split | Wait | None, tally: Tally) -> bool:

@@ -18,6 +18,7 @@ from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
 from ..applying.marks import ENQUEUES, Marks, agree, unpack
 from ..hosts.staging import Staging
+from .decide import subject_of
 from .docket import Docket
 from .repair import COPIES_MAX, Repair
 
@@ -203,17 +204,13 @@ class Witness(LoopObserver):
     # -- giving way ---------------------------------------------------------------------------------
 
     def _differs(self, index: int, known: Outcomes) -> None:
-        scan, same_build = self._docket.scans.get(index), known.build == self._program.build
-        if scan is None:
-            difference = f"entry {index} has another outcome than the cluster's"
-        else:
-            what = f"the rows of the table {scan.table} differ" if scan.table else "the schema differs"
-            difference = f"{what} from the cluster's, at entry {index}"
+        scans, same_build = self._docket.scans, known.build == self._program.build
+        difference = f"{subject_of(index, scans)} is not the cluster's"
         if not same_build:
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
             difference += f", which came from another program{library}"
         # If a command gives another outcome on each fresh copy, then the program is not deterministic.
-        repeats = scan is None and self._repair.standing.copies >= COPIES_MAX
+        repeats = index not in scans and self._repair.standing.copies >= COPIES_MAX
         self.give_way(index, difference, disputes=same_build and (repeats or not known.firm))
 
     def _applied_anyway(self, index: int) -> None:

@@ -27,7 +27,8 @@ def verdict(*given, same_build=True, term_start=5, compares=True):
     nodes = dict(zip("abcde", given, strict=False))
     ballots = {node: each for node, each in nodes.items() if each}
     awaited, absent = [node for node in ballots if ballots[node].able], nodes.keys() - ballots.keys()
-    tally = Tally("a", Configuration(tuple(nodes)), ballots, awaited, absent, same_build, compares, 10, (), term_start)
+    configuration = Configuration(tuple(nodes))
+    tally = Tally("a", configuration, ballots, awaited, absent, same_build, compares, 10, (), term_start, {})
     return words(decide(tally))
 
 

@@ -58,7 +58,7 @@ async def test_a_scan_finds_rows_that_no_command_touches_and_the_verdict_outlast
         await eventually_async(lambda: fleet.nodes["n3"].status.stalled)
         fleet.partition("n3")
         await fleet.restart("n3")
-        assert "the rows of the table idle differ" in fleet.nodes["n3"].status.stalled
+        assert "the table idle at entry" in fleet.nodes["n3"].status.stalled
         with pytest.raises(NoLeader):
             await fleet.nodes["n3"].read(stock, consistency="stale", timeout_s=1)
         fleet.heal()
@@ -107,7 +107,7 @@ async def test_a_program_that_stores_chance_keeps_running_and_is_reported(down):
         for node in fleet.nodes.values():
             await node.propose("code")
             assert (await node.read(stock))["tea"] == 1
-        assert f"entry {first.index} has different outcomes" in (await fleet.findings())["split"]
+        assert f"the outcome of entry {first.index} differs" in (await fleet.findings())["split"]
         assert not fleet.copies
 
 
