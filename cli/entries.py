@@ -44,7 +44,9 @@ from ..outbox.state.transitions import AttemptVerdict, Ruling
 from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
-from ..runtime.embedding.applying.envelope import decode_version
+from ..raft.node.apply.verdicts import Admitted, Scan, Settled
+from ..runtime.embedding.applying.envelope import Delivery, decode_envelope, decode_version
+from ..runtime.embedding.applying.marks import unpack
 from .output import token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
@@ -103,9 +105,7 @@ def _content(entry: Entry) -> dict[str, Any]:
     except UnknownEntry as error:
         return {"type": "unknown", "unknown": error.message}
     if entry.kind == EntryKind.EMBEDDED:
-        if (version := decode_version(entry.data)) is not None:
-            return {"type": "machine-version", "version": version}
-        return {"type": "embedded", "data": json_or_text(entry.data)}
+        return _embedded(entry.data)
     if entry.kind == EntryKind.NO_OP:
         return {"type": "no-op"}
     return {"type": "unknown", "unknown": f"entries of kind {entry.kind} need a newer version"}
@@ -115,8 +115,26 @@ def _type_of(record: object) -> str:
     return next(name for kind, name in TYPES.items() if isinstance(record, kind))
 
 
+def _embedded(data: bytes) -> dict[str, Any]:
+    if (version := decode_version(data)) is not None:
+        return {"type": "machine-version", "version": version}
+    content = {"type": "embedded", "data": json_or_text(data)}
+    if isinstance(delivery := decode_envelope(data), Delivery):
+        content["ending"] = {"id": delivery.operation_id, "effect": delivery.effect, "origin": delivery.origin or None}
+    return content
+
+
 def _cluster(entry: Entry) -> dict[str, Any]:
-    content = {name: value for name, value in to_builtins(decode_change(entry)).items() if name != "sha256"}
+    change = decode_change(entry)
+    content = {name: value for name, value in to_builtins(change).items() if name != "sha256"}
+    match change:  # Hashes and keys tell a reader nothing, so they are only counted.
+        case Admitted():
+            content["features"] = len(change.features)
+        case Settled():
+            content["marks"] = len(unpack(change.after, change.marks))
+        case Scan():
+            del content["after"]
+            content["after_bytes"] = len(change.after)
     # From feature level 6, a disagreement is stored without words. Scripts of 0.5.0 still read these two fields.
     for found in content.get("record", {}).get("disagreements", ()):
         found.setdefault("message", f"{content['key']} disagrees with the log ({found['evidence']})")
@@ -229,12 +247,42 @@ def summary(row: Mapping[str, Any]) -> str:
         case "configuration":
             rest = [f", {key} {' '.join(content[key])}" for key in ("outgoing", "learners", "retired") if content[key]]
             return f"configuration: voters {' '.join(content['voters'])}" + "".join(rest)
-        case "machine-version":
-            return f"machine version {content['version']}"
-        case "embedded":
-            return f"embedded, {row['bytes']} bytes"
         case "no-op":
             return "no-op: a leader begins its term"
+    return _machine_summary(content, row["bytes"])
+
+
+def _machine_summary(content: Mapping[str, Any], size: int) -> str:
+    match content["type"]:
+        case "machine-version":
+            return f"machine version {content['version']}"
+        case "embedded" if ending := content.get("ending"):
+            origin = f" from {ending['origin']}" if ending["origin"] else ""
+            return f"embedded, {size} bytes: ending {ending['id']}{origin}"
+        case "embedded":
+            return f"embedded, {size} bytes"
+        case "admitted":
+            sqlite = f", SQLite {content['library']}" if content["library"] else ""
+            votes = "with" if content["votes"] else "without"
+            return f"admitted: version {content['version']}{sqlite}, rules {content['rules']}, {votes} votes"
+        case "settled":
+            weak = "" if content["firm"] else ", without a majority"
+            return f"settled through entry {content['through']}, marks: {content['marks']}{weak}"
+        case "abandoned":
+            what = f", the migration to version {content['version']}" if "version" in content else ""
+            return f"abandoned entry {content['index']}{what}: {content['error'] or 'listed in skip_entries'}"
+        case "split":
+            return f"split: {content['what']}"
+        case "keep":
+            return f"keep the state of {content['node']}"
+        case "dismiss":
+            return f"dismiss the findings through entry {content['through']}"
+        case "allow-version":
+            return f"allow machine version {content['version']}"
+        case "scan":
+            return f"scan of {content['table'] or 'the schema'}"
+        case "scanned":
+            return "scanned all rows" + ("" if content["firm"] else ", without a majority")
     return f"unknown: {content['unknown']}"
 
 

@@ -50,6 +50,18 @@ member = FencepostGroup(
     },
 )
 
+machine = FencepostGroup(
+    "machine",
+    help="Inspect and repair an embedded state machine.",
+    examples=("fencepost machine status", "fencepost machine dismiss"),
+    lazy={
+        "status": ".commands.cluster.machine:status",
+        "dismiss": ".commands.cluster.machine:dismiss",
+        "upgrade": ".commands.cluster.machine:upgrade",
+        "keep": ".commands.cluster.machine:keep",
+    },
+)
+
 token = FencepostGroup(
     "token",
     help="Create, list and revoke access tokens.",
@@ -224,6 +236,7 @@ debug = FencepostGroup(
             "cluster": cluster,
             "node": node,
             "member": member,
+            "machine": machine,
             "snapshot": snapshot,
             "log": log,
             "cert": cert,

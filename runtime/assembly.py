@@ -66,6 +66,7 @@ from .embedding.applying.endings import Deliveries, MachineResource
 from .embedding.hosts.interface import Site
 from .embedding.hosts.missing import ProposalGuard
 from .embedding.verdicts.court import Court
+from .embedding.verdicts.operator import MachineCalls
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
@@ -341,6 +342,7 @@ class WiredNode:
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
         self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope", SCOPES_LEVEL))
+        machine_versions = self.transport.identities.machine_versions
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.drill)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
@@ -363,6 +365,7 @@ class WiredNode:
             ScopeCalls(self.leases, quorum),
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),
+            MachineCalls(loop, lambda: self.court, self.levels, address, self.identity.cluster_id, machine_versions),
         )
         reads = LocalReads(loop, address)
         self.router = CallRouter(reads, handlers, WorkQueue(loop), self._halt)

@@ -27,7 +27,9 @@ from ...leases.state.machine import CoordinationMachine
 from ...outbox.requests import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
 from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import Command
+from ...raft.core.entry import EntryKind
 from ...raft.core.events import Role
+from ...raft.node.apply.cluster import CreateToken, RevokeCertificate, RevokeToken, decode_change
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..method import Method, Request, View
@@ -126,6 +128,14 @@ class Gate(LoopObserver):
                 f"node {self.loop.raft.node_id} is behind or has no leader, so it cannot check credentials",
                 next_step="fencepost status",
             )
+
+    def leads_unrevoked(self) -> bool:
+        """Whether this node leads, and none of the entries that it has yet to apply changes a credential."""
+        log, first = self.loop.raft.log, self.loop.applier.last_applied + 1
+        if not self.loop.holds_lease() or first < log.window_start:
+            return False
+        changes = (decode_change(each) for each in log.slice(first, log.last_index) if each.kind == EntryKind.CLUSTER)
+        return not any(isinstance(each, CreateToken | RevokeToken | RevokeCertificate) for each in changes)
 
     def _advance(self, now: int) -> None:
         """Extend the time until which this node's state counts as current.
@@ -262,7 +272,7 @@ class Authorized:
             view = None if request is None else request.view_for(principal)
             if view is None:
                 raise self._denied(rule.name, missing)
-        if not (self._anonymous or rule.while_cut_off):
+        if not (self._anonymous or rule.while_cut_off or (rule.while_stalled and self._gate.leads_unrevoked())):
             self._gate.require_current()
         if view is not None:
             return _Intercepted(connection, view, partial(self._count, rule.name))

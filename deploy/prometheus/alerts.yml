@@ -99,6 +99,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "Resource {{ $labels.resource }} has dead letters"}
+      - alert: FencepostCommandsAbandoned
+        expr: max by (job) (fencepost_machine_abandoned_commands) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The state machine of {{ $labels.job }} has raised exceptions for commands"}
+      - alert: FencepostReplicasSplit
+        expr: max by (job) (fencepost_machine_split) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The replicas of the state machine of {{ $labels.job }} differ"}
       - alert: FencepostCommandsDelayed
         expr: min by (job, resource) (fencepost_oldest_pending_seconds) > 600
         for: 5m

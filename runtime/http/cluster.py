@@ -15,6 +15,7 @@ from starlette.responses import StreamingResponse
 
 from ...api.cluster import Events, GetEvents, TransferLeader
 from ...api.findings import findings_of, findings_of_all
+from ...api.machine import GetMachine, MachineStatus
 from ...api.method import to_wire
 from ...api.reload import Reloaded, ReloadNode
 from ...api.remedies import with_direct_remedies
@@ -87,6 +88,11 @@ async def get_cluster(call: ApiRequest) -> Any:
     return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes, findings)
 
 
+async def get_machine(call: ApiRequest) -> Any:
+    """Show the programs and the findings of an embedded state machine, as the leader knows them."""
+    return await call.ask(GetMachine)
+
+
 async def reload_node(call: ApiRequest) -> Any:
     """Make the node that receives this request read its configuration again."""
     return await call.ask(ReloadNode)
@@ -145,6 +151,7 @@ _RESUME = {"Last-Event-ID": "Resume after this event, on any node."}
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, Cluster),
     Route.of("POST", "/v1/cluster/transfer", TransferLeader, body=Transfer),
+    Route("GET", "/v1/machine", get_machine, MachineStatus),
     Route("POST", "/v1/node/reload", reload_node, Reloaded, body=Reload),
     Route("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),
 )

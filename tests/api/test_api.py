@@ -83,7 +83,8 @@ def test_every_admin_method_is_served_and_only_diagnostic_methods_default_to_sta
     del served["registers.read"]
     # A simulated node has no configuration file to reload. tests/runtime/test_reload.py covers that method.
     assert {*served, "node.reload"} == {request.method.name for request in requests()}
-    assert {name for name, method in served.items() if method.consistency == "stale"} == {"status", "events"}
+    stale = {name for name, method in served.items() if method.consistency == "stale"}
+    assert stale == {"status", "events", "machine.status"}
 
 
 def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
@@ -91,6 +92,7 @@ def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
         *("cluster.accept", "command.cancel", "resource.pause", "resource.resume", "token.revoke", "cert.revoke"),
         *("member.add", "member.promote", "member.remove", "node.reload"),
         *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow"),
+        *("machine.dismiss", "machine.upgrade", "machine.keep"),
     }
     for node in world.up():
         node.sources.halt = lambda: Cause("this log is an older copy", "")

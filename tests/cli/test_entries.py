@@ -42,6 +42,10 @@ from fencepost.outbox.state.codec import (
 from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.node.apply import verdicts as v
+from fencepost.raft.node.apply.cluster import encode_change
+from fencepost.runtime.embedding.applying.envelope import Delivery, encode_envelope
+from fencepost.runtime.embedding.applying.marks import pack
 
 TOKEN = FencingToken(1, 3)
 SHOWN: list[tuple[OutboxEntry, str]] = [
@@ -106,3 +110,33 @@ def test_a_disagreement_has_a_message_and_a_remedy_at_every_level(words: dict, s
     row = entry_json(Entry(7, 3, int(EntryKind.CLUSTER), 1, json.dumps(change).encode()))
     (found,) = row["content"]["record"]["disagreements"]
     assert (found["message"], found["remedy"]) == shown
+
+
+VERDICTS = [
+    (v.Admitted(2, tuple(range(500)), "3.40.1", 1, True), "admitted: version 2, SQLite 3.40.1, rules 1, with votes"),
+    (v.Settled(4, 999, pack(4, dict.fromkeys(range(5, 505), 1)), "b", True), "settled through entry 999, marks: 500"),
+    (v.Abandoned(5, "KeyError: 'a'"), "abandoned entry 5: KeyError: 'a'"),
+    (v.Abandoned(5, "", 2), "abandoned entry 5, the migration to version 2: listed in skip_entries"),
+    (v.Split("entry 5 differs"), "split: entry 5 differs"),
+    (v.Keep("n2"), "keep the state of n2"),
+    (v.Dismiss(5), "dismiss the findings through entry 5"),
+    (v.AllowVersion(3), "allow machine version 3"),
+    (v.Scan(), "scan of the schema"),
+    (v.Scan("seats", bytes(2000)), "scan of seats"),
+    (v.Scanned(False), "scanned all rows, without a majority"),
+]
+
+
+def test_every_verdict_is_shown_briefly() -> None:
+    assert {type(verdict) for verdict, _ in VERDICTS} == set(get_args(v.Verdict))
+    for verdict, line in VERDICTS:
+        row = entry_json(Entry(7, 3, int(EntryKind.CLUSTER), 1, encode_change(verdict)))
+        assert summary(row) == line
+        assert len(json.dumps(row["content"])) < 150
+
+
+@pytest.mark.parametrize(("origin", "shown"), [("", ""), ("ending-0a", " from ending-0a")])
+def test_a_delivered_ending_is_named(origin: str, shown: str) -> None:
+    data = encode_envelope(Delivery("pay-1/end", None, b"\x01", 3, 5, [], "settle", origin))
+    row = entry_json(Entry(7, 3, int(EntryKind.EMBEDDED), 1, data))
+    assert summary(row) == f"embedded, {len(data)} bytes: ending pay-1/end{shown}"

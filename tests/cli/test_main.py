@@ -68,6 +68,7 @@ SPECIFIED = {
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release", "cluster allow",
+    "machine status", "machine dismiss", "machine upgrade", "machine keep",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
 
@@ -185,7 +186,8 @@ SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
     [
         each._replace(marks=[pytest.mark.endure]) if each.id in SIMULATING else each
         for each in COMMANDS
-        if each.id.split()[0] not in ("lead", "lock", "scope")  # test_leading.py executes these on a real node.
+        # test_leading.py and test_machine.py execute these on real nodes.
+        if each.id.split()[0] not in ("lead", "lock", "scope", "machine")
     ],
 )
 def test_help_opens_with_two_examples_that_work(

@@ -29,6 +29,8 @@ SERIES = {
     "BacklogNearLimit": ("resource_backlog_ratio", "0.5x19 0.8", "0.8x20"),
     "CommandsInDoubt": ('commands state="in-doubt"', "0x19 1", "1x20"),
     "DeadLetters": ('commands state="dead"', "0x20", "1x20"),
+    "CommandsAbandoned": ("machine_abandoned_commands", "0x19 1", "2x20"),
+    "ReplicasSplit": ("machine_split", "0x19 1", "1x20"),
     "CommandsDelayed": ("oldest_pending_seconds", "30x20", "0+60x20"),
     "CertificateExpiring": ("certificate_expiry_timestamp_seconds", f"{31 * 86400}x20", f"{30 * 86400}x20"),
     "LeasesExpiring": ('lease_events_total event="expired"', "9x10 10x9", "0+1x20"),

@@ -38,16 +38,16 @@ def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
     session.render.show_text("ClusterUpgrade", {**to_wire(body), "dry_run": dry_run}, [line])
 
 
-def ask_upgraded_leader(session: Session, request: Request[R]) -> R:
-    """Send a request that version 0.1.0 does not know. Raises LevelTooLow if the leader is that old."""
+def ask_upgraded_leader(session: Session, request: Request[R], level: int = CLUSTER_ENTRIES_LEVEL) -> R:
+    """Send a request that came with the feature level ``level``. Raises LevelTooLow if the leader is older."""
     try:
         return session.ask(request)
     except NotFound as error:
         if not error.message.startswith("no method"):
             raise
-        needed = FIRST_VERSIONS[CLUSTER_ENTRIES_LEVEL]
+        needed, leader = FIRST_VERSIONS[level], session.ask(GetStatus())
         raise LevelTooLow(
-            f"the leader, {session.ask(GetStatus()).node_id}, supports only level 1",
+            f"the leader, {leader.node_id}, supports only level {leader.supported_level}",
             next_step=f"once every member runs {needed} or later:  fencepost cluster upgrade",
         ) from None
 

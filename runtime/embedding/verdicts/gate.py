@@ -32,6 +32,7 @@ from .recorder import Recorder
 
 _LOG = get_logger("fencepost.node")
 _REMEDY = "upgrade every node before you use it"
+HELD = "waits for `fencepost machine upgrade`"
 
 
 class ProgramGate(LoopObserver):
@@ -179,7 +180,7 @@ class ProgramGate(LoopObserver):
                 return dict.fromkeys(same, f"has the migration to version {failed.version} that failed")
         if record.allowed_version > self.version or self._is_new():
             return {}
-        return {node: "waits for `fencepost machine upgrade`" for node, each in known.items() if each.holds_version}
+        return {node: HELD for node, each in known.items() if each.holds_version}
 
     def _level_allows(self) -> bool:
         return self._levels.level >= MACHINES_LEVEL or self._levels.rises_on_demand

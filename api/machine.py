@@ -1,0 +1,108 @@
+"""Admin methods about the state machine of an embedding application. They need feature level 7."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from ..base.principal import OPERATE, READ
+from ..base.replies import Int64
+from ..raft.reports import Consistency
+from .method import Query, QueryReply, Timed, method
+from .status import MachineVersion
+
+
+class AdmittedProgram(Struct):
+    """The program that all members have. With `votes`, a result waits until a majority has computed it."""
+
+    version: int
+    sqlite: str
+    rules: int
+    votes: bool
+
+
+class MemberProgram(Struct):
+    """A member's program, as of its latest connection. `version` is 0 if that is not known, or it has no machine.
+
+    `difference` says why the member has given way, and `stalled` why it applies nothing or lags.
+    """
+
+    node: str
+    connected: bool
+    version: int
+    build: str
+    sqlite: str
+    difference: str
+    stalled: str
+
+
+class AbandonedEntry(Struct):
+    """An entry that no node applies. For a migration, `version` is the one to which it was to lead."""
+
+    index: Int64
+    error: str
+    version: int = 0
+
+
+class MachineFindings(Struct):
+    """`abandoned` has the latest of the `abandoned_count` commands. `split` is empty unless the replicas are split."""
+
+    abandoned: list[AbandonedEntry]
+    abandoned_count: int
+    failed_migration: AbandonedEntry | None
+    split: str
+
+
+class Comparison(Struct):
+    """The latest pass over all rows. It is `confirmed` once a majority has agreed on all of them."""
+
+    began_ns: Int64
+    running: bool
+    confirmed: bool
+
+
+class MachineStatus(QueryReply):
+    cluster_id: str
+    admitted: AdmittedProgram | None
+    versions: MachineVersion
+    members: list[MemberProgram]
+    findings: MachineFindings
+    comparison: Comparison | None
+
+
+@method("machine.status", READ, Consistency.STALE, while_cut_off=True)
+class GetMachine(Query[MachineStatus]):
+    """Show what the leader knows about the application's machine. Like a payload, an error can hold its data."""
+
+
+@method("machine.dismiss", OPERATE, audited=True, writes=True, while_stalled=True)
+class DismissFindings(Timed[MachineFindings]):
+    """End the findings that the reply lists. A failed migration is tried again, and split replicas are compared."""
+
+
+class VersionAllowed(Struct):
+    """The version rises from `previous_version` to `version` after the reply, unless a migration fails."""
+
+    previous_version: int
+    version: int
+
+
+@method("machine.upgrade", OPERATE, audited=True, writes=True, while_stalled=True)
+class UpgradeMachine(Timed[VersionAllowed]):
+    """Let the machine's version rise to the one that all members have, although they set `hold_version`."""
+
+    dry_run: bool = False
+
+
+class StateKept(Struct):
+    """The members in `replaced` discard their states, and take a copy of that of `node`."""
+
+    node: str
+    replaced: list[str]
+
+
+@method("machine.keep", OPERATE, audited=True, writes=True, idempotent=False, while_stalled=True)
+class KeepState(Timed[StateKept]):
+    """Choose the state of one voter, while the replicas are split or a member has given way."""
+
+    node: str
+    dry_run: bool = False

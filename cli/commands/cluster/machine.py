@@ -1,0 +1,170 @@
+"""``fencepost machine``: shows and ends what the log records about an application's state machine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+
+import click
+
+from ....api.machine import DismissFindings, GetMachine, KeepState, MachineFindings, MachineStatus, UpgradeMachine
+from ....api.method import R, Request, to_wire
+from ....base.errors import CheckFailed, NoEndpoint, NoLeader
+from ....base.levels import VERDICTS_LEVEL
+from ....transport.client.api import Client
+from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
+from .upgrade import ask_upgraded_leader
+
+MIGRATION_WAIT_S = 30.0
+_POLL_S = 0.1
+_DISMISS = "fencepost machine dismiss"
+
+
+def _ask(session: Session, request: Request[R]) -> R:
+    return ask_upgraded_leader(session, request, VERDICTS_LEVEL)
+
+
+@subcommand(
+    examples=("fencepost machine status", "fencepost machine status -o json"),
+    short_help="Show the members' programs, and what has failed.",
+    help="Show each member's program and the one that the cluster has admitted, what holds the version back, the "
+    "abandoned commands, a failed migration, and whether the replicas differ.",
+)
+def status(session: Session) -> None:
+    body = _ask(session, GetMachine())
+    if session.render.format != "table":
+        return session.render.show_text("MachineStatus", to_wire(body), ())
+    columns = ("node", "connected", "version", "build", "sqlite")
+    lines = ["", *_program_lines(body), *_comparison_lines(session, body), *_finding_lines(body.findings)]
+    return session.render.show("MachineStatus", body, columns, rows="members", footer=[*lines, *_remedies(body)])
+
+
+def _program_lines(body: MachineStatus) -> Iterator[str]:
+    if program := body.admitted:
+        sqlite = f", SQLite {program.sqlite}" if program.sqlite else ""
+        votes = "wait" if program.votes else "do not wait"
+        yield f"admitted: version {program.version}{sqlite}, rules {program.rules}; results {votes} for votes"
+    else:
+        yield "admitted: no program yet"
+    for node, reason in body.versions.held_back_by.items():
+        yield f"version {body.versions.newest} is held back: {node} {reason}"
+    for each in body.members:
+        if each.difference:
+            yield f"{each.node} has given way: {each.stalled or each.difference}"
+        elif each.stalled:
+            yield f"{each.node} is stalled: {each.stalled}"
+
+
+def _comparison_lines(session: Session, body: MachineStatus) -> Iterator[str]:
+    if (last := body.comparison) is None:
+        yield "rows: not compared"
+    else:
+        ended = "a majority agrees" if last.confirmed else "no majority has confirmed them"
+        began = session.render.time(last.began_ns)
+        yield f"rows: the last comparison began {began}; {'it is under way' if last.running else ended}"
+
+
+def _finding_lines(found: MachineFindings) -> Iterator[str]:
+    if unlisted := found.abandoned_count - len(found.abandoned):
+        yield f"abandoned: {unlisted:,} earlier, not listed"
+    for each in found.abandoned:
+        yield f"abandoned: entry {each.index}, {each.error}"
+    if failed := found.failed_migration:
+        yield f"failed migration to version {failed.version}: {failed.error}"
+    if found.split:
+        yield f"split: {found.split}"
+
+
+def _remedies(body: MachineStatus) -> Iterator[str]:
+    if body.findings.abandoned:
+        yield f"correct the program, then:  {_DISMISS}"
+    if body.findings.failed_migration:
+        yield f"release a corrected migration, or correct the data and run:  {_DISMISS}"
+    if body.findings.split:
+        yield "make apply deterministic, then choose a state:  fencepost machine keep NODE"
+
+
+@subcommand(
+    examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
+    short_help="End the findings, and retry a failed migration.",
+    help="End the findings that 'machine status' shows. Abandoned commands stay abandoned. A failed migration is tried "
+    "again. Split replicas are compared again: a node that differs from a majority then takes a copy, and without a "
+    "majority the finding returns.",
+)
+def dismiss(session: Session) -> None:
+    found = _ask(session, DismissFindings())
+    lines = [f"dismissed {line}" for line in _finding_lines(found)]
+    if found.failed_migration:
+        lines.append("the migration is tried again; see:  fencepost machine status")
+    if found.split:
+        lines.append("the replicas are compared again; see:  fencepost machine status")
+    session.render.show_text("MachineDismissal", to_wire(found), lines or ["there is nothing to dismiss"])
+
+
+@subcommand(
+    examples=("fencepost machine upgrade --dry-run", "fencepost machine upgrade --yes"),
+    short_help="Let the machine's version rise.",
+    help="Let the version rise to the one that all members have, in a cluster of Node(hold_version=True), and wait for "
+    "its migrations. This ends all rollback: afterwards, an older program refuses to start.",
+)
+@dry_run_option
+@yes_option
+def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
+    body = _ask(session, UpgradeMachine(dry_run=True))
+    before = reached = body.previous_version
+    if before == body.version:
+        line = f"the machine's version is already {before}"
+    elif dry_run:
+        line = f"every member has version {body.version}; nothing was changed"
+    else:
+        if at_terminal() and not yes:
+            confirm(f"Raise the machine's version from {before} to {body.version}, which ends all rollback")
+        earlier = _ask(session, GetMachine())
+        body = _ask(session, UpgradeMachine())
+        limit_s = session.settings.timeout_s(MIGRATION_WAIT_S)
+        reached = session.run(lambda client: _migrated(client, earlier, body.version, limit_s))
+        line = f"raised the machine's version from {before} to {reached}"
+        if reached < body.version:
+            line = f"allowed version {body.version}, whose migration has not ended yet (see fencepost machine status)"
+        line += "; this ends all rollback to an older program"
+    session.render.show_text("MachineUpgrade", {**to_wire(body), "reached": reached, "dry_run": dry_run}, [line])
+
+
+async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_s: float) -> int:
+    """The version that the cluster reaches in time. Raises :class:`CheckFailed` if a migration fails."""
+    now = earlier
+    with suppress(TimeoutError, NoLeader, NoEndpoint):
+        async with asyncio.timeout(limit_s):
+            while now.versions.version < version:
+                if (failed := now.findings.failed_migration) and failed != earlier.findings.failed_migration:
+                    raise CheckFailed(
+                        f"the migration to version {failed.version} failed, and changed nothing: {failed.error}",
+                        next_step=f"release a corrected one, or correct the data and run:  {_DISMISS}",
+                    )
+                await asyncio.sleep(_POLL_S)
+                now = await client.ask(GetMachine())
+    return now.versions.version
+
+
+@subcommand(
+    examples=("fencepost machine keep n1 --dry-run", "fencepost machine keep n1 --yes"),
+    short_help="Replace the other members' states with this one's.",
+    help="Make every other member discard its state, and take a copy of NODE's. This is for replicas that are split, "
+    "or of which one has given way. What only the others have is lost. First release a program that is deterministic, "
+    "or the replicas will differ again. Writes can pause until the copies have arrived.",
+)
+@click.argument("node")
+@dry_run_option
+@yes_option
+def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
+    body = _ask(session, KeepState(node, dry_run=True))
+    if not dry_run:
+        if not yes:
+            action = f"Discard the states of {', '.join(body.replaced)}, and copy that of {node}"
+            confirm(action, cluster_id=_ask(session, GetMachine()).cluster_id)
+        body = _ask(session, KeepState(node))
+    line = f"kept the state of {node}; a copy of it replaces that of {', '.join(body.replaced)}"
+    if dry_run:
+        line = f"a copy of the state of {node} would replace that of {', '.join(body.replaced)}; nothing was changed"
+    session.render.show_text("MachineKeep", {**to_wire(body), "dry_run": dry_run}, [line])
