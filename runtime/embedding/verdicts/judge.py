@@ -145,7 +145,8 @@ class Judge(LoopObserver):
         return False
 
     def _settle(self, settle: Settle) -> None:
-        outcomes = settle.outcomes._replace(read_index=self._docket.read_index)
+        # The voters may have read more than this node, whose own log can be behind what is committed.
+        outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index)
         self._decided = outcomes.through
         if outcomes.marks or self._witness.last_command > self._needs_record:
             if self._needs_record <= self._docket.record.settled:

@@ -137,6 +137,7 @@ class Witness(LoopObserver):
         elif isinstance(verdict, Abandoned):
             if staging.failure is not None and staging.failure.index == verdict.index:
                 staging.go_on()
+                self._show()
             elif self._from < verdict.index <= staging.reached_index and verdict.index not in self.skipped:
                 self._applied_anyway(verdict.index)
         elif isinstance(verdict, Keep) and verdict.node != self._loop.raft.node_id:

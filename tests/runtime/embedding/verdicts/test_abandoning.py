@@ -47,6 +47,19 @@ async def test_one_caller_gets_the_exception_and_the_others_of_its_batch_their_r
         assert not fleet.copies
 
 
+@pytest.mark.parametrize("slow", ["n1", "n2"])
+@simulated
+async def test_a_node_whose_log_is_slow_to_get_the_record_does_not_take_itself_for_the_odd_one(slow):
+    async with Stores(faulty, faulty, faulty) as fleet:
+        await fleet.transfer_leadership("n1")
+        term = (await (node := fleet.nodes["n1"]).propose("tea")).term
+        fleet.nodes[slow]._started.server.writer.duration_ns = lambda: 40_000_000
+        for _ in range(5):
+            await asyncio.gather(abandoned(node, "Tea"), node.propose("tea"))
+            await pass_time(0.2)
+        assert (await fleet.stocks(), fleet.copies, node.status.term) == ({"tea": 6}, {}, term)
+
+
 @simulated
 async def test_a_corrected_program_does_not_apply_it_in_a_replay_nor_on_a_member_that_was_down():
     async with Stores(faulty, faulty, faulty) as fleet:
