@@ -364,7 +364,7 @@ LIMITS = {
         (
             "runtime.embedding.applying.envelope:Retention.result_bytes",
             "Default `ProposalRetention.result_bytes`",
-            "Oldest ids forgotten",
+            "Oldest results dropped; below feature level 7, their ids too",
         ),
         (
             "runtime.embedding.applying.envelope:Retention.seconds",
@@ -376,7 +376,42 @@ LIMITS = {
         (
             "runtime.embedding.applying.program:KINDS_BYTES_MAX",
             "Tags of all kinds of command",
-            "New kinds are not refused",
+            "Below feature level 7, new kinds are not refused",
+        ),
+        (
+            "runtime.embedding.applying.features:FEATURES_MAX",
+            "Kinds and fields of commands",
+            "New ones are not refused",
+        ),
+        ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned commands listed", "Only counted"),
+        ("runtime.embedding.hosts.staging:AHEAD_ENTRIES_MAX", "Entries that wait for votes", "The machine waits"),
+        ("runtime.embedding.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
+        (
+            "runtime.embedding.verdicts.judge:PATIENCE_TIMEOUTS",
+            "Election timeouts of waiting for a vote",
+            "Decided without it",
+        ),
+        (
+            "runtime.embedding.verdicts.judge:TIE_TIMEOUTS",
+            "The same, if it could break a tie",
+            "The replicas are split",
+        ),
+        (
+            "runtime.embedding.verdicts.repair:COPIES_MAX",
+            "Copies in a row for a node that gives way",
+            "It stays out, or the replicas are split",
+        ),
+        ("runtime.embedding.verdicts.repair:SOUND_NS", "Time without a difference that ends such a row", ""),
+        ("runtime.embedding.verdicts.scans:SCAN_EVERY_NS", "Time between the starts of two scans", ""),
+        ("runtime.embedding.verdicts.scans:SLICE_EVERY_NS", "Least time between two slices of a scan", ""),
+        ("runtime.embedding.sqlite.scan:SLICE_ROWS", "Rows in a slice", "The next slice"),
+        ("runtime.embedding.sqlite.scan:SLICE_VALUES", "Values in a slice", "The next slice"),
+        ("runtime.embedding.sqlite.scan:SLICE_BYTES", "Text and blobs in a slice", "A larger row is a slice by itself"),
+        ("runtime.embedding.sqlite.scan:KEY_BYTES_MAX", "Key at which a slice begins", "Rows are counted instead"),
+        (
+            "runtime.embedding.sqlite.written:VALUE_LENGTH_MAX",
+            "Length of a value that is compared when it is written",
+            "Only scans compare its content",
         ),
     ],
     "Clients and the command line": [
