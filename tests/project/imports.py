@@ -66,6 +66,7 @@ ONLY_THESE = {
 APPLICATIONS = (
     "jepsen.rigs.bank.program",
     "jepsen.rigs.judge.shop",
+    "jepsen.rigs.releases.program",
     "jepsen.rigs.store.serving",
     "jepsen.rigs.store.store",
 )

@@ -1,0 +1,1 @@
+"""Careless releases of an embedded program, on virtual time. ``make releases`` runs it."""

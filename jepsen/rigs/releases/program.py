@@ -1,0 +1,133 @@
+"""Accounts with a journal, as a user would write them. Each release is a copy of this file with other TRAITS."""
+
+import random
+import sqlite3
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+from msgspec import Struct
+
+from fencepost import ApplyContext, EffectContext, Ending, Outbox, ProposalRejected, SqliteMachine
+
+TRAITS: tuple[str, ...] = ()
+
+POISON_CENTS = 13
+SCHEMA = """
+CREATE TABLE accounts (name TEXT PRIMARY KEY, cents INTEGER NOT NULL);
+CREATE TABLE journal (position INTEGER PRIMARY KEY, id TEXT, account TEXT, cents INTEGER, balance INTEGER, note, salt);
+CREATE TABLE mailed (id TEXT);
+INSERT INTO accounts VALUES ('a', 0), ('b', 0), ('c', 0);
+"""
+_INDEX = "UNIQUE INDEX" if "bad-migration" in TRAITS else "INDEX"
+_MIGRATION = f"ALTER TABLE journal ADD COLUMN entry INTEGER; CREATE {_INDEX} by_account ON journal (account);"
+MIGRATIONS = [_MIGRATION] if "migration" in TRAITS else []
+
+# The rig replaces these two.
+uniform: Callable[[], float] = random.random
+send: Callable[[str, str], None] = print
+
+
+class Pay(Struct, tag=True):
+    id: str
+    account: str
+    cents: int
+    if "field" in TRAITS:
+        note: str = ""
+
+
+class Refund(Pay):
+    pass
+
+
+class Mailed(Struct, tag=True):
+    ending: Ending[str, str]
+
+
+class Receipt(Struct):
+    position: int
+    balance: int
+    if "result" in TRAITS:
+        currency: str = "EUR"
+
+
+Command: Any = Pay | Refund if "kind" in TRAITS else Pay
+if "ending" in TRAITS:
+    Command |= Mailed
+
+outbox = Outbox()
+outbox.handlers("mail", guarantee="keyed")
+
+
+@outbox.effect(resource="mail", on_end=Mailed if "ending" in TRAITS else None)
+async def mail(context: EffectContext, payment: str) -> str:
+    send(payment, context.operation_id)
+    return "sent"
+
+
+def apply(db: sqlite3.Connection, context: ApplyContext, command: Command) -> Receipt:
+    if isinstance(command, Mailed):
+        db.execute("INSERT INTO mailed VALUES (?)", (command.ending.request,))
+        return Receipt(0, 0)
+    cents = command.cents + ("logic" in TRAITS and command.cents % 5 == 0)
+    balance = db.execute("SELECT cents FROM accounts WHERE name = ?", (command.account,)).fetchone()[0] + cents
+    if balance < 0:
+        raise ProposalRejected("overdrawn")
+    if "reworded" in TRAITS:
+        db.execute(
+            "UPDATE accounts SET cents = cents + :cents WHERE :name = name", {"cents": cents, "name": command.account}
+        )
+    else:
+        db.execute("UPDATE accounts SET cents = ? WHERE name = ?", (balance, command.account))
+    mail.enqueue(context, command.id)
+    if "raising" in TRAITS and command.cents == POISON_CENTS:
+        raise KeyError(command.cents)
+    salt = uniform() if "random" in TRAITS else None
+    position = db.execute(
+        "INSERT INTO journal (id, account, cents, balance, note, salt) VALUES (?, ?, ?, ?, ?, ?) RETURNING position",
+        (command.id, command.account, cents, balance, getattr(command, "note", ""), salt),
+    ).fetchall()[0][0]
+    if context.version > 1:
+        db.execute("UPDATE journal SET entry = ? WHERE position = ?", (context.index, position))
+    return Receipt(position, balance)
+
+
+def digest(db: sqlite3.Connection) -> bytes:
+    return repr(db.execute("SELECT * FROM accounts ORDER BY name").fetchall()).encode()
+
+
+def on_disk(path: Path) -> SqliteMachine[Any, Receipt]:
+    own = digest if "digest" in TRAITS else None
+    return SqliteMachine(path, schema=SCHEMA, apply=apply, migrations=MIGRATIONS, digest=own)
+
+
+class InMemory:
+    """The same program as a machine in memory. It undoes nothing, so a command that raises leaves half a change."""
+
+    machine_version = 1 + len(MIGRATIONS)
+
+    def __init__(self) -> None:
+        self.db = sqlite3.connect(":memory:", isolation_level=None)
+        self.db.executescript(SCHEMA)
+
+    def apply(self, context: ApplyContext, command: Command) -> Receipt:
+        return apply(self.db, context, command)
+
+    def migrate(self, context: ApplyContext) -> None:
+        self.db.executescript(_MIGRATION)
+
+    def snapshot(self) -> Iterable[bytes]:
+        return ["\n".join(self.db.iterdump()).encode()]
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        self.db.close()
+        self.db = sqlite3.connect(":memory:", isolation_level=None)
+        self.db.executescript(b"".join(chunks).decode())
+
+    def __del__(self) -> None:
+        self.db.close()
+
+    if "digest" in TRAITS:
+
+        def state_digest(self) -> bytes:
+            return digest(self.db)

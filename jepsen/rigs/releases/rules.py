@@ -1,0 +1,164 @@
+"""What a run has observed, and the rules that it must satisfy."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from .program import POISON_CENTS
+
+ALTERED = "altered"
+"""The note of a row that was altered."""
+DIFFERING = {"altered", "logic", "random", "raising", "rollback", "skip"}
+CAUSES = {
+    "abandoned": {"raising", "skip", "altered"},
+    "migration-failed": {"bad-migration"},
+    "split": {"tie"},
+    "diverged": DIFFERING,
+    "node-stalled": DIFFERING | {"lost"},
+    "stopped": {"rollback", "skip"},
+}
+"""For each alarm, what in a story can justify it."""
+REFUSALS = {
+    "COMMAND_INVALID": {"kind"},
+    "FIELD_UNKNOWN": {"field"},
+    "OPERATION_ID_REUSED": {"field"},  # A new field changes the encoding of a retry.
+    "OPERATION_ID_EXPIRED": {"short retention"},
+    "MACHINE_TOO_OLD": {"rollback"},
+}
+CHANGED_NOTHING = {"PROPOSAL_REJECTED", "PROPOSAL_ABANDONED"}
+"""The errors that answer an id for good."""
+
+
+class Row(NamedTuple):
+    position: int
+    id: str
+    account: str
+    cents: int
+    balance: int
+    note: str
+
+
+class State(NamedTuple):
+    accounts: dict[str, int]
+    journal: list[Row]
+    mailed: list[str]
+    rest: list[Any]
+
+    @classmethod
+    def of(cls, db: sqlite3.Connection) -> State:
+        rows = db.execute("SELECT * FROM journal ORDER BY position").fetchall()
+        mailed = [row[0] for row in db.execute("SELECT id FROM mailed ORDER BY rowid")]
+        return cls(glance(db)[1], [Row(*row[:6]) for row in rows], mailed, [row[6:] for row in rows])
+
+    def balances_at(self, position: int) -> dict[str, int]:
+        return dict.fromkeys("abc", 0) | {row.account: row.balance for row in self.journal[:position]}
+
+    def is_sound(self) -> bool:
+        """Whether commands alone can have made this state. Every alteration breaks that, also after more commands."""
+        sums = dict.fromkeys("abc", 0)
+        for row in self.journal:
+            sums[row.account] += row.cents
+            if row.balance != sums[row.account] or row.note == ALTERED:
+                return False
+        return sums == self.accounts
+
+
+def glance(db: sqlite3.Connection) -> tuple[int, dict[str, int]]:
+    """What a caller reads: the length of the journal, and the balances."""
+    return db.execute("SELECT count(*) FROM journal").fetchone()[0], dict(db.execute("SELECT * FROM accounts"))
+
+
+@dataclass
+class Payment:
+    id: str
+    kind: str
+    account: str
+    cents: int
+    note: str
+    answers: list[tuple[int, int] | str] = field(default_factory=list)
+    """Each receipt as position and balance, and each error of ``CHANGED_NOTHING``."""
+    refusals: list[str] = field(default_factory=list)
+    """The other errors that refuse a try."""
+    open_tries: int = 0
+    """The tries that may have taken effect."""
+
+
+class Read(NamedTuple):
+    node: str
+    acknowledged: int
+    """The highest position that a caller had seen when the read began."""
+    position: int
+    balances: dict[str, int]
+
+
+@dataclass
+class History:
+    causes: set[str] = field(default_factory=set)
+    """What the story has done so far."""
+    alarms: dict[str, str] = field(default_factory=dict)
+    """The first message of each alarm."""
+    payments: list[Payment] = field(default_factory=list)
+    reads: list[Read] = field(default_factory=list)
+    mails: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    """By payment, the operation ids under which its mail was sent."""
+    copies: Counter[str] = field(default_factory=Counter)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def is_excused(self) -> bool:
+        """Whether a justified split has left altered rows or changed logic unchecked. A random value is no excuse."""
+        return "split" in self.alarms and {"tie", "unchecked"} <= self.causes
+
+
+def false_alarms(history: History) -> Iterator[str]:
+    for payment in history.payments:
+        for code in payment.refusals:
+            if not REFUSALS.get(code, set()) & history.causes:
+                yield f"refused without a cause: {payment}"
+        is_innocent = payment.cents != POISON_CENTS and not history.causes & {"no majority", "skip"}
+        if is_innocent and "PROPOSAL_ABANDONED" in payment.answers:
+            yield f"abandoned without a cause: {payment}"
+    for alarm, message in history.alarms.items():
+        if not CAUSES[alarm] & history.causes:
+            yield f"false alarm: {alarm}: {message}"
+
+
+def contradictions(history: History, final: State) -> Iterator[str]:
+    """Compare all that callers and the mail server were told with a node's final state."""
+    if not final.is_sound():
+        yield "an altered state has won"
+    rows: dict[str, list[Row]] = defaultdict(list)
+    for row in final.journal:
+        rows[row.id].append(row)
+    for payment in history.payments:
+        if problem := _problem_of(payment, rows[payment.id], history):
+            yield f"{problem}: {payment}; the journal has {rows[payment.id]}"
+    for name, times in Counter(final.mailed).items():
+        if times > 1 or not rows[name]:
+            yield f"the ending of {name} was applied {times} times, for {len(rows[name])} payments"
+    for read in history.reads:
+        if read.position < read.acknowledged:
+            yield f"a read is stale: {read}"
+        elif read.position > len(final.journal) or read.balances != final.balances_at(read.position):
+            yield f"a read is contradicted: {read}; the journal gives {final.balances_at(read.position)}"
+
+
+def _problem_of(payment: Payment, rows: list[Row], history: History) -> str:
+    told = payment.answers[0] if payment.answers else None
+    if len(set(payment.answers)) > 1:
+        return "a retry got another answer"
+    if len(rows) > 1:
+        return "applied twice"
+    if isinstance(told, tuple) and [told] != [(row.position, row.balance) for row in rows]:
+        return "a receipt is contradicted"
+    if rows and (isinstance(told, str) or not payment.open_tries):
+        return "applied although it was refused"
+    if rows and rows[0].note != payment.note:
+        return "a field was lost"
+    if (sent := len(history.mails.get(payment.id, ()))) != len(rows):
+        return f"{sent} mails were enqueued"
+    return ""

@@ -1,0 +1,153 @@
+"""One seed: draw a fleet and a story, and check what came of it."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import tempfile
+import traceback
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+from ....base.units import SECOND
+from ....runtime.embedding.applying.envelope import Retention
+from ....runtime.embedding.verdicts import scans
+from ....runtime.embedding.verdicts.repair import COPIES_MAX
+from ...embedded.simulator import simulate
+from ...sim.quiet import logging_to
+from ...sim.violation import Violation
+from .callers import Callers
+from .fleet import Fleet
+from .rules import DIFFERING, History, contradictions, false_alarms
+from .story import Story, until
+
+SCAN_EVERY_S = 10
+"""In place of the product's ten minutes, which would take most of a seed's time."""
+TIMING: dict[str, Any] = {"heartbeat_s": 0.125, "election_timeout_s": 0.5}
+_MEMORY = Path("/dev/shm")
+
+
+def run(seed: int, history: History) -> None:
+    """Raises :class:`Violation`, or whatever else has gone wrong. ``history`` has the evidence either way."""
+    with (
+        tempfile.TemporaryDirectory(prefix="fencepost-releases-", dir=_MEMORY if _MEMORY.is_dir() else None) as folder,
+        patch.object(scans, "SCAN_EVERY_NS", SCAN_EVERY_S * SECOND),
+    ):
+        simulate(_run(Random(f"releases {seed}"), history, Path(folder)), seed=seed)
+
+
+def problem_in(seed: int, history: History) -> str:
+    """Empty if the seed passes."""
+    try:
+        run(seed, history)
+    except Violation as error:
+        return str(error)
+    except Exception as error:
+        return f"{error!r}\n{traceback.format_exc()}"
+    return ""
+
+
+def _draw_fleet(chance: Random, history: History, folder: Path, *, is_harmless: bool, stops: bool) -> Fleet:
+    on_disk = chance.random() < 0.8
+    options: dict[str, Any] = chance.choice(
+        [{}, {"snapshot_entries": 20, "retained_entries": 1}, {"snapshot_entries": 60, "retained_entries": 30}]
+    )
+    if not options:
+        history.causes.add("whole log")
+    if stops == on_disk:  # Otherwise the default is what this seed needs.
+        options["on_error"] = "stop" if stops else "abandon"
+    if chance.random() < 0.3:
+        options["retention"] = Retention(ids=25)
+        history.causes.add("short retention")
+    traits = frozenset(["raising"] if stops or (not is_harmless and chance.random() < 0.5) else [])
+    history.causes |= traits
+    size = chance.choice([3, 3, 5])
+    fleet = Fleet(size, traits, chance, history, on_disk=on_disk, folder=folder, **TIMING, **options)
+    fleet.note(f"{size} nodes {'on disk' if on_disk else 'in memory'} with {sorted(traits)} and {options}")
+    return fleet
+
+
+async def _run(chance: Random, history: History, folder: Path) -> None:
+    mode = chance.random()
+    is_harmless, stops = mode < 0.15, mode > 0.92
+    fleet = _draw_fleet(chance, history, folder, is_harmless=is_harmless, stops=stops)
+    callers = Callers(fleet, poison_share=0 if stops else 0.08)
+    story = Story(fleet, callers, is_harmless=is_harmless, stops=stops)
+    try:
+        with logging_to(fleet.log):
+            try:
+                await fleet.start()
+                async with asyncio.TaskGroup() as group:
+                    watchers = [
+                        group.create_task(each()) for each in (fleet.supervise, fleet.monitor, fleet.watch_majority)
+                    ]
+                    await _play(fleet, callers, story, group)
+                    await _judge(fleet, callers)
+                    for task in watchers:
+                        task.cancel()
+            except ExceptionGroup as errors:
+                raise errors.exceptions[0] from None
+            finally:
+                await fleet.close()
+    finally:
+        for release in fleet.releases.values():
+            sys.modules.pop(release.__name__)
+
+
+async def _play(fleet: Fleet, callers: Callers, story: Story, group: asyncio.TaskGroup) -> None:
+    for _ in range(2):  # The bad migration needs an account with two payments.
+        await callers.require_service()
+    load = [group.create_task(callers.call()) for _ in range(3)]
+    for _ in range(fleet.chance.randint(1, 3)):
+        before, starts = fleet.history.copies.copy(), fleet.starts
+        await story.act()
+        await story.complete_release()
+        await callers.require_service()
+        if "migration" in story.release:
+            await until(
+                "the version rises", lambda: any(node.status.machine_version == 2 for node in fleet.nodes.values())
+            )
+        # Each start may bring another build, which allows a new row of copies.
+        if max((fleet.history.copies - before).values(), default=0) > COPIES_MAX * (1 + fleet.starts - starts):
+            raise Violation(f"too many copies: {fleet.history.copies - before}")
+    await asyncio.sleep(1)
+    for task in load:
+        task.cancel()
+
+
+async def _judge(fleet: Fleet, callers: Callers) -> None:
+    history = fleet.history
+
+    def is_settled() -> bool:
+        nodes = [fleet.nodes[name].status for name in fleet.names if fleet.is_up(name)]
+        if len(nodes) < len(fleet.names) or len({each.applied_index for each in nodes}) > 1:
+            return False
+        if not all(each.ready for each in nodes):
+            return False
+        states = [fleet.state_of(name) for name in fleet.names]
+        return "split" in fleet.findings or all(state == states[0] for state in states)
+
+    fleet.note("the story has ended")
+    await until("all nodes are ready, and each difference is healed or reported", is_settled)
+    copies = history.copies.copy()
+    for payment in history.payments[-10:]:
+        await callers.pay(fleet.chance.choice(fleet.names), payment)
+    await callers.require_service()
+    with suppress(Violation):  # The rules below name the payment.
+        await until("the mails are sent", lambda: all(row.id in history.mails for row in fleet.state_of("n1").journal))
+    await until("the nodes agree again", is_settled)
+    problems = list(false_alarms(history))
+    if not history.is_excused:
+        for name in fleet.names:
+            problems += [f"{name}: {each}" for each in contradictions(history, fleet.state_of(name))]
+    if history.copies != copies:
+        problems.append(f"copies go on in a settled cluster: {history.copies - copies}")
+    if history.copies and "whole log" in history.causes and not history.causes & {"lost", *DIFFERING}:
+        problems.append(f"copies without a cause: {history.copies}")
+    if any("PROPOSAL_ABANDONED" in each.answers for each in history.payments) and "abandoned" not in fleet.findings:
+        problems.append("an abandoned command is not reported")
+    if problems:
+        raise Violation("\n".join(problems[:5]))

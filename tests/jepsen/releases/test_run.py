@@ -1,0 +1,28 @@
+"""Seeds of the simulated releases, with and without planted faults."""
+
+import pytest
+
+from fencepost.jepsen.rigs.releases.mutants import MUTANTS, catch
+from fencepost.jepsen.rigs.releases.rules import History
+from fencepost.jepsen.rigs.releases.run import run
+
+
+@pytest.mark.slow
+def test_seed_repeats_its_run():
+    first, second = History(), History()
+    run(13, first)
+    run(13, second)
+    assert first.payments
+    assert (first.payments, first.reads, first.mails) == (second.payments, second.reads, second.mails)
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_fault_can_be_planted(mutant):
+    with mutant.plant():
+        pass
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_planted_fault_is_caught(mutant):
+    assert catch(mutant, range(1, 101))
