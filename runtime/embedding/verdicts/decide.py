@@ -43,6 +43,8 @@ class Wait(NamedTuple):
 
     entry: int
     otherwise: Settle | Abandoned | Split
+    is_tie: bool
+    """Whether the states differ, so that a wrong one may prevail without those votes."""
 
 
 def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
@@ -74,11 +76,10 @@ def _without_majority(
 ) -> Settle | Abandoned | Split | Wait | None:
     verdict: Settle | Abandoned | Split
     # An absent voter matters if it could break a tie, or if it may have shown a result under an earlier leader.
-    needs_absent = index < tally.term_start
+    needs_absent = len(camps) > 1 or index < tally.term_start
     if len(camps) > 1 and tally.same_build:
         sides = " and on ".join(map(", ".join, camps))
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
-        needs_absent = True
     elif camps:
         # A success prevails over failures, because only a node that has succeeded can give the others its state.
         camp = max(camps, key=lambda each: (len(each), tally.leader in each))
@@ -93,7 +94,7 @@ def _without_majority(
     else:
         return None
     is_open = any(node not in voted for node in tally.awaited) or (needs_absent and tally.absent)
-    return Wait(index, verdict) if is_open else verdict
+    return Wait(index, verdict, is_tie=len(camps) > 1) if is_open else verdict
 
 
 def subject_of(index: int, scans: Mapping[int, Scan]) -> str:

@@ -25,7 +25,7 @@ _LOG = get_logger("fencepost.embedding")
 PATIENCE_TIMEOUTS = 3
 """For how many election timeouts the leader waits for a vote. It then ignores that voter until it catches up."""
 TIE_TIMEOUTS = 10
-"""The same if the vote could keep the replicas from being split."""
+"""The same if the vote could decide between states that differ."""
 RECORD_HEARTBEATS = 2
 """Outcomes that were announced are recorded after this many heartbeats."""
 _RECORD_BYTES_OF_MARK = 24
@@ -127,10 +127,10 @@ class Judge(LoopObserver):
     def _follow(self, decision: Settle | Abandoned | Split | Wait | None, tally: Tally) -> bool:
         """Returns whether more may be left to decide."""
         if isinstance(decision, Wait):
-            now, is_tie = self._loop.now(), isinstance(decision.otherwise, Split)
+            now = self._loop.now()
             if self._waiting[0] != decision.entry:
                 self._waiting = decision.entry, now
-            timeouts = TIE_TIMEOUTS if is_tie else PATIENCE_TIMEOUTS
+            timeouts = TIE_TIMEOUTS if decision.is_tie else PATIENCE_TIMEOUTS
             if now < self._waiting[1] + timeouts * self._loop.raft.options.election_timeout:
                 return False
             reached = {node: max(each.staged, each.failed_index) for node, each in tally.ballots.items()}

@@ -76,7 +76,11 @@ def test_nodes_of_one_build(ballots, expected):
 
 def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_their_results():
     assert verdict(has(X), has(X_WITH_MORE), BLANK, same_build=False) == "record x"
-    assert verdict(has(Y), has(X), DOWN, same_build=False) == "record y weakly"
+    assert verdict(has(Y), has(X), WITHOUT_STATE, same_build=False) == "record y weakly"
+
+
+def test_a_voter_that_is_down_during_a_release_is_awaited_to_break_a_tie():
+    assert verdict(has(Y), has(X), DOWN, same_build=False) == "wait, or else record y weakly"
 
 
 def test_an_absent_voter_is_awaited_for_an_entry_of_an_earlier_term():
