@@ -95,7 +95,7 @@ async def serve_register(settings: NodeSettings) -> None:
 
 
 async def serve_store(variants: list[str], settings: NodeSettings) -> None:
-    """The variants are "spread" keys, "unchecked" outcomes, and "raising" commands. Those do not count as writes."""
+    """The variants are "spread" keys, "uncompared" rows, "unchecked" outcomes, and "raising" commands."""
 
     def write() -> Awaitable[object]:
         return node.propose((next(keys), VALUE))
@@ -118,7 +118,7 @@ async def serve_store(variants: list[str], settings: NodeSettings) -> None:
     if "unchecked" in variants:
         node = Node(settings, store(path, compare=False), on_error="stop")
     else:
-        node = Node(settings, store(path, put_or_raise if raising else put))
+        node = Node(settings, store(path, put_or_raise if raising else put, compare="uncompared" not in variants))
     async with node:
         await obey(
             node, count_puts, write=write_among_bad_commands if raising else write, read=partial(read, node, get)

@@ -11,8 +11,9 @@ overwrites its row. The rows "spread" therefore also give the store's puts to 10
 figure of etcd. Ratios are taken within each round.
 
 With --costs, the store is measured against itself, and etcd is not needed. Its puts with the default settings are
-divided by those with ``compare=False`` and ``on_error="stop"``, which need no votes. Its puts while every hundredth
-command raises are divided by those while none does. A command that raises does not count as a put.
+divided by those with ``compare=False``, which hash nothing, and by those with ``on_error="stop"`` too, which need no
+votes. Its puts while every hundredth command raises are divided by those while none does. A command that raises does
+not count as a put.
 """
 
 from __future__ import annotations
@@ -30,16 +31,24 @@ from benchmarks.embedded import ROLES, measure_etcd, measure_library
 from benchmarks.rounds import alternate, machine, spread
 
 COSTS = {
-    "comparing, one key": ("sqlite", "sqlite-unchecked"),
-    "comparing, spread": ("sqlite-spread", "sqlite-spread-unchecked"),
+    "hashes, one key": ("sqlite", "sqlite-uncompared"),
+    "hashes and votes, one key": ("sqlite", "sqlite-unchecked"),
+    "hashes and votes, spread": ("sqlite-spread", "sqlite-spread-unchecked"),
     "1 % raising, one key": ("sqlite-raising", "sqlite"),
 }
 """Each cost with the system that pays it, and the one that does not."""
 
 
 async def run_costs(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
-    # In this order, the two systems of each pair run one after the other.
-    systems = ("sqlite-raising", "sqlite", "sqlite-unchecked", "sqlite-spread", "sqlite-spread-unchecked")
+    # In this order, the two systems of each pair run close together.
+    systems = (
+        "sqlite-raising",
+        "sqlite-uncompared",
+        "sqlite",
+        "sqlite-unchecked",
+        "sqlite-spread",
+        "sqlite-spread-unchecked",
+    )
     contenders = {system: partial(measure_library, system, ["write"], callers, seconds) for system in systems}
     samples, rows = await alternate(contenders, rounds), []
     print(f"{machine()}\nthree nodes each, {callers} callers, puts a second")
@@ -47,7 +56,7 @@ async def run_costs(callers: int, seconds: float, rounds: int) -> list[dict[str,
         for role in ROLES:
             paying, free = ([rates["write", role] for rates in samples[system]] for system in pair)
             ratios = spread([own / other for own, other in zip(paying, free, strict=True)], ".2f")
-            print(f"{cost:<20} on the {role:<8} {median(paying):>9,.0f}   {ratios} x without ({median(free):,.0f})")
+            print(f"{cost:<26} on the {role:<8} {median(paying):>9,.0f}   {ratios} x without ({median(free):,.0f})")
             rows.append({"cost": cost, "role": role, "with": paying, "without": free})
     return rows
 

@@ -29,7 +29,7 @@ from ..core.events import (
 from ..core.messages import Message
 from ..ports import SnapshotStore
 from .apply.machines import Applier, PreparedState
-from .apply.staging import Captured
+from .apply.staging import Captured, Phase
 from .handle import LoopHandle
 from .runner import BlockingRunner, Completion
 
@@ -168,7 +168,8 @@ class SnapshotKeeper:
         chunk = self._reading.pop(part)
         if error is not None and not isinstance(error, NotFound):
             self._failed(error)
-        elif not data and chunk.length:
+        elif (not data and chunk.length) or self._applier.condition.phase is Phase.MISSING:
+            # A node that has given way may have captured the snapshot from the same wrong state.
             self._loop.feed(ChunkUnavailable(self._loop.now(), chunk.to))
         elif self._loop.leads_in(chunk.message.term):
             # Send only while still the leader, because a deposed leader's chunks would delay an election.

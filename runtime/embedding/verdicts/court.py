@@ -44,7 +44,7 @@ class Court:
         members = self.members = Members(loop, network, program.abilities())
         docket = self.docket = Docket(loop.raft, loop.applier.cluster.machine)
         repair = Repair(loop, site.directory, members, keeps_files=staging.keeps_files)
-        witness = self.witness = Witness(loop, staging, docket, repair, network.send, lambda: self.judge.look())
+        witness = self.witness = Witness(loop, staging, docket, repair, network.send, self._own_vote)
         self.judge: Judge = Judge(loop, docket, witness, members, network)
         self.gate = ProgramGate(loop, staging, docket, members, site.directory, network, levels)
         self.stalls = StallWatch(loop, staging, witness.survives, network, transfers, randomness)
@@ -57,6 +57,11 @@ class Court:
             loop.observe(Scans(loop, staging, docket, witness, self.judge, members, network))
         if staging.keeps_files or program.abandons:
             loop.observe(LagWatch(loop))
+
+    def _own_vote(self) -> None:
+        loop, staging = self._site.loop, self._staging
+        is_usual = staging.failure is None and not loop.applier.stalled
+        self.judge.staged(loop.raft.node_id, staging.reached_index, is_usual=is_usual)
 
     def start(self, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]) -> None:
         """``older`` are the cluster's entries that recovery has left on disk."""

@@ -7,6 +7,7 @@ from itertools import islice
 from ....base.logs import get_logger
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Ballot, Outcomes
+from ....raft.core.quorum import quorum_value
 from ....raft.node.apply.verdicts import Abandoned, Settled, Split, Verdict
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
@@ -49,7 +50,8 @@ class Judge(LoopObserver):
         self._waiting = (0, 0)
         """The entry whose votes are awaited, and since when."""
         self._ignored: set[str] = set()
-        self._is_urgent = False
+        self._is_urgent = self._has_majority = False
+        self._staged: dict[str, int] = {}
 
     def role_changed(self, change: RoleChange) -> None:
         self._begin()
@@ -58,7 +60,15 @@ class Judge(LoopObserver):
         self._heard.put(peer, ballot)
         if ballot.staged >= self._decided:
             self._ignored.discard(peer)
-        if ballot.staged > self._decided or not ballot.able or ballot.failed_index:
+        self.staged(peer, ballot.staged, is_usual=ballot.able and not ballot.failed_index)
+
+    def staged(self, node: str, index: int, *, is_usual: bool) -> None:
+        """Counting the votes takes long. While majorities decide, it can wait until a majority has more to say."""
+        self._staged[node] = index
+        if is_usual and self._has_majority:
+            if quorum_value(self._loop.raft.configuration, self._staged) > self._decided:
+                self.look()
+        elif index > self._decided or not is_usual:
             self.look()
 
     def ballots(self) -> dict[str, Ballot]:
@@ -139,7 +149,10 @@ class Judge(LoopObserver):
             decision = decision.otherwise
         if isinstance(decision, Settle):
             self._settle(decision)
-            return any(max(each.staged, each.failed_index) > self._decided for each in tally.ballots.values())
+            ahead = {node: max(each.staged, each.failed_index) for node, each in tally.ballots.items()}
+            return (
+                quorum_value(tally.configuration, ahead) if self._has_majority else max(ahead.values())
+            ) > self._decided
         if decision is not None:
             self._record(decision)
         return False
@@ -147,7 +160,7 @@ class Judge(LoopObserver):
     def _settle(self, settle: Settle) -> None:
         # The voters may have read more than this node, whose own log can be behind what is committed.
         outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index)
-        self._decided = outcomes.through
+        self._decided, self._has_majority = outcomes.through, outcomes.firm
         if outcomes.marks or self._witness.last_command > self._needs_record:
             if self._needs_record <= self._docket.record.settled:
                 self._record_at = self._loop.now() + RECORD_HEARTBEATS * self._loop.raft.options.heartbeat_interval
