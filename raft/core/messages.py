@@ -176,6 +176,8 @@ class Ballot(NamedTuple):
     staged: int
     marks: dict[int, int]
     """By log index, for the machine's entries from behind ``after`` up to ``staged``."""
+    read_index: int
+    """The sender knows the verdicts in the log up to here."""
     firm: bool
     """Whether an independent majority has settled those of them that are applied."""
     votes: bool

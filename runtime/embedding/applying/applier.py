@@ -261,7 +261,8 @@ class ProposalApplier(Generic[C, R]):
             reason = f"entry {entry.index} needs version {orders.rules} of the rules for apply; upgrade fencepost"
             raise CannotApply(reason, entry.index, reason, version=version, is_clean=True, copy_helps=False)
         if orders.rules and entry.index in self.skip_entries and entry.index not in orders.premature:
-            raise CannotApply(f"entry {entry.index} is {_SKIPPED}", entry.index, "", version=version, is_clean=True)
+            reason = f"entry {entry.index} is {_SKIPPED}; list it on every node, or remove it if others have applied it"
+            raise CannotApply(reason, entry.index, "", version=version, is_clean=True)
         return None
 
     def _raise_version(self, entry: Entry, version: int, recalled: Executed | None) -> None:

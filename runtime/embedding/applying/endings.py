@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from ....base.errors import FencepostError
+from ....base.errors import FencepostError, ResourceUnavailable
 from ....base.levels import MACHINES_LEVEL, VERDICTS_LEVEL
 from ....base.token import FencingToken
 from ....outbox.dispatch.policy import RetryPolicy
@@ -43,6 +43,7 @@ _IF_REFUSED = "correct on_end, or correct apply under a new version of the machi
 _FORGOTTEN_AT_ONCE = 4 * BATCH_LIMIT
 _NEVER_AGAIN = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 _RESULT = b"null"
+_SETTLE_POLL_S = 0.01
 
 _Outcomes = dict[Attempt, AttemptOutcome]
 
@@ -155,7 +156,13 @@ class MachineResource(LocalFenceAdapter):
 
     async def query(self, attempt: Attempt) -> Answered:
         """A leader has applied every entry of an earlier term that will ever commit, so the answer is final."""
+        node = self.deliveries.loop
         is_delivered = self.deliveries.machine.ids.endings.get(attempt.operation_id) == DELIVERED
+        staged_index = node.raft.apply_reported if is_delivered else 0
+        while node.applier.last_applied < staged_index:  # The entry could still be abandoned.
+            if node.applier.stalled:
+                raise ResourceUnavailable(node.applier.stalled)
+            await asyncio.sleep(_SETTLE_POLL_S)
         return Answered(Found.APPLIED, _RESULT) if is_delivered else Answered(Found.NOT_APPLIED)
 
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:

@@ -89,13 +89,15 @@ class Reads:
                 break
             finally:
                 self._deadlines.remove(key)
-            if error is None:
-                staging = None if asked.stale else self._node.server.staging
-                if staging is None or (confirmed := staging.confirm(index, asked.installs)) is None:
-                    return result, index
-                if await self._by(deadline, confirmed):
-                    return result, index
+            staging = self._node.server.staging if index and not asked.stale else None
+            if (
+                staging
+                and (confirmed := staging.confirm(index, asked.installs))
+                and not await self._by(deadline, confirmed)
+            ):
                 error = NotLeader("the other nodes have not confirmed this node's state")
+            if error is None:
+                return result, index
             if not isinstance(error, NotLeader):
                 raise error
             why = error.message

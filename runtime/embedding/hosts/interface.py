@@ -57,7 +57,8 @@ class Referee(Protocol):
     def orders(self, index: int) -> tuple[Orders, int]:
         """The orders for the entry at ``index``, and the last entry for which they hold too."""
 
-    def staged(self, orders: Orders, batch: Batch) -> None: ...
+    def staged(self, first: int, orders: Orders, batch: Batch) -> None:
+        """The batch that began with the entry ``first`` has ended."""
 
     def cleared_index(self) -> int:
         """The last index that may be applied."""

@@ -88,7 +88,7 @@ class Staging(LoopObserver):
             waits = "this node waits for a copy from a leader that has it"
             condition = Condition(Phase.MISSING, self._given_way or f"{self._lack}; {waits}")
             wanted = max(self._wanted, loop.applier.last_applied, 1) if self._lack or self._wanted else 0
-        elif failure is not None and not self._referee.survives(failure):
+        elif failure is not None and not (failure.error and self._referee.survives(failure)):
             condition = Condition(Phase.STALLED, str(failure))
         else:
             condition = loop.applier.condition if loop.applier.condition.phase is Phase.LAGGING else Condition()
@@ -168,7 +168,7 @@ class Staging(LoopObserver):
         self.wake()
 
     def _take(self, entries: list[Entry], orders: Orders, batch: Batch) -> None:
-        self.reached_index = batch.last_index
+        first, self.reached_index = self.reached_index + 1, batch.last_index
         self._entries += entries
         self._results += batch.results
         self._enqueued |= batch.enqueued
@@ -177,12 +177,10 @@ class Staging(LoopObserver):
             self._digests.append(batch.digest)
         if (failure := batch.failure) is not None:
             self.failure, self._is_tainted = failure, not failure.is_clean
-            if failure.index in orders.abandoned:  # The record has arrived during the batch.
-                self.go_on()
-            elif self._is_tainted and self._referee.survives(failure):
+            if self._is_tainted and self._referee.survives(failure):
                 self._rebuild()
             self._show()
-        self._referee.staged(orders, batch)
+        self._referee.staged(first, orders, batch)
 
     def _measure(self, took_ns: int, entries: int) -> None:
         self._recent_ns = 0.8 * self._recent_ns + took_ns

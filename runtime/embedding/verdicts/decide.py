@@ -20,7 +20,9 @@ class Tally(NamedTuple):
     ballots: Mapping[str, Ballot]
     """The latest of each voter that has sent one."""
     awaited: Collection[str]
-    """The connected voters that can be expected to vote soon."""
+    """The connected voters that can still vote."""
+    slow: Collection[str]
+    """Those of them that have let the leader wait too long. Only an abandonment still waits for them."""
     absent: Collection[str]
     """The voters that are not connected."""
     same_build: bool
@@ -52,6 +54,8 @@ def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
     ballots, decided = tally.ballots, tally.decided
     if not ballots:
         return None
+    if skipped := _skipped(tally):
+        return skipped
     furthest = max(ballots.values(), key=lambda each: each.applied)
     if furthest.applied > decided:  # A node applies only what is settled, or needs no votes.
         return Settle(_outcomes(tally, furthest, furthest.applied, firm=furthest.firm), at_once=True)
@@ -60,7 +64,7 @@ def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
         return None
     index = min(votes.values())
     voted = {node: ballots[node] for node, first in votes.items() if first == index}
-    failed = [node for node, each in voted.items() if index not in each.marks and each.abandons]
+    failed = [node for node, each in voted.items() if index not in each.marks and each.abandons and each.error]
     if failed and _is_majority(tally, failed):
         return _abandoned(voted[node] for node in failed)
     camps = _camps(tally, index, {node: each for node, each in voted.items() if index in each.marks})
@@ -68,17 +72,21 @@ def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
         if _is_majority(tally, counted := _independent(index, camp)):
             through = quorum_value(tally.configuration, _agreement(tally, index, counted))
             return Settle(_outcomes(tally, next(iter(counted.values())), through, firm=True), tally.same_build)
-    return _without_majority(tally, index, camps, [voted[node] for node in failed], voted.keys())
+    return _without_majority(tally, index, camps, failed, voted.keys())
 
 
 def _without_majority(
-    tally: Tally, index: int, camps: list[dict[str, Ballot]], failed: list[Ballot], voted: Collection[str]
+    tally: Tally, index: int, camps: list[dict[str, Ballot]], failed: list[str], voted: Collection[str]
 ) -> Settle | Abandoned | Split | Wait | None:
     verdict: Settle | Abandoned | Split
     # An absent voter matters if it could break a tie, or if it may have shown a result under an earlier leader.
-    needs_absent = len(camps) > 1 or index < tally.term_start
-    if len(camps) > 1 and tally.same_build:
-        sides = " and on ".join(map(", ".join, camps))
+    outstanding = {*tally.awaited}.difference(voted)
+    # Nodes of one build that have the same state also fail alike.
+    fails_oddly = failed and camps and tally.same_build and tally.compares and not _is_majority(tally, camps[0])
+    is_tie = len(camps) > 1 or bool(fails_oddly)
+    needs_absent = is_tie or index < tally.term_start
+    if is_tie and tally.same_build:
+        sides = " and on ".join(map(", ".join, filter(None, [*camps, failed])))
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
     elif camps:
         # A success prevails over failures, because only a node that has succeeded can give the others its state.
@@ -89,12 +97,22 @@ def _without_majority(
         is_majority = _is_majority(tally, camp) and len(camps) == 1
         verdict = Settle(_outcomes(tally, reference, through, firm=False), is_majority and tally.same_build)
         needs_absent &= not is_majority
-    elif failed and any(each.votes for each in failed):
-        verdict = _abandoned(failed)
+    elif failed and not outstanding:  # A failure comes at once and a success can take long, so no time limit is fair.
+        verdict = _abandoned(tally.ballots[node] for node in failed)
     else:
         return None
-    is_open = any(node not in voted for node in tally.awaited) or (needs_absent and tally.absent)
-    return Wait(index, verdict, is_tie=len(camps) > 1) if is_open else verdict
+    is_open = outstanding.difference(tally.slow) or (needs_absent and tally.absent)
+    return Wait(index, verdict, is_tie) if is_open else verdict
+
+
+def _skipped(tally: Tally) -> Abandoned | None:
+    """An entry in ``skip_entries`` that no majority can get past. The operator's word counts even if it is settled."""
+    for ballot in tally.ballots.values():
+        if (index := ballot.failed_index) and not ballot.error and index not in tally.abandoned:
+            stuck = [node for node, each in tally.ballots.items() if each.failed_index == index]
+            if _is_majority(tally, stuck):
+                return _abandoned([ballot])
+    return None
 
 
 def subject_of(index: int, scans: Mapping[int, Scan]) -> str:
@@ -109,9 +127,8 @@ def _first_vote(ballot: Ballot, tally: Tally) -> int:
     for index in ballot.marks if ballot.votes else ():
         if index > tally.decided:
             return index
-    # A command in ``skip_entries`` is abandoned on the operator's word, even if it has been settled.
-    is_open = ballot.failed_index > tally.decided or not ballot.error
-    return ballot.failed_index if is_open and ballot.failed_index not in tally.abandoned else 0
+    is_open = ballot.failed_index > tally.decided and ballot.failed_index not in tally.abandoned
+    return ballot.failed_index if is_open else 0
 
 
 def _camps(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> list[dict[str, Ballot]]:
@@ -183,7 +200,7 @@ def split_for(ballots: Mapping[str, Ballot], voters: Collection[str], split_inde
     """Whether the nodes that have given way must go on with their own states."""
     differing = {node: each for node, each in sorted(ballots.items()) if each.differs_at > split_index}
     for node, each in differing.items():
-        if each.disputes and node in voters:
+        if each.disputes:
             return Split(f"on {node}, {each.difference}")
     if differing and all(node in ballots and not ballots[node].able for node in voters):
         node, each = next(iter(differing.items()))

@@ -18,6 +18,8 @@ class Docket:
         """``record`` is that of the node's snapshot."""
         self._raft = raft
         self.abandoned: dict[int, Abandoned] = {}
+        self.last_abandonment = (0, 0)
+        """The highest entry that is abandoned, and the index of that record."""
         self.scans: dict[int, Scan] = {}
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
@@ -49,6 +51,7 @@ class Docket:
             found.append((entry.index, verdict))
             if isinstance(verdict, Abandoned):
                 self.abandoned[verdict.index] = verdict
+                self.last_abandonment = max(self.last_abandonment, (verdict.index, entry.index))
             elif isinstance(verdict, Scan):
                 self.scans[entry.index] = verdict
             elif isinstance(verdict, Admitted):
@@ -61,6 +64,12 @@ class Docket:
         """The program under which an entry is applied, and the last index to which that is known to apply."""
         at = bisect_left(self._changes, index)
         return self._programs[at], self._changes[at] if at < len(self._changes) else NEVER
+
+    def abandoned_from(self, index: int) -> dict[int, Abandoned]:
+        """A copy, so that it is certain which records a batch has known."""
+        if self.last_abandonment[0] < index:
+            return {}
+        return {at: each for at, each in self.abandoned.items() if at >= index}
 
     def safe_index(self) -> int:
         """Up to here, this node knows each verdict that was committed when it learned that the entry was.
@@ -83,7 +92,7 @@ class Docket:
         return safe
 
     def forget(self, index: int) -> None:
-        """Drop what concerns only the entries up to ``index``. The machine's thread may be reading these tables."""
+        """Drop what concerns only the entries up to ``index``. The machine's thread may be reading ``scans``."""
         for kept in (self.abandoned, self.scans):
             for each in [each for each in kept if each <= index]:
                 del kept[each]

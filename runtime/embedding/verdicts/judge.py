@@ -51,6 +51,8 @@ class Judge(LoopObserver):
         """The entry whose votes are awaited, and since when."""
         self._ignored: set[str] = set()
         self._is_urgent = self._has_majority = False
+        self._awaits_record = False
+        """Whether a verdict is on its way into the log, or has had to wait for another. Nothing may overtake it."""
         self._staged: dict[str, int] = {}
 
     def role_changed(self, change: RoleChange) -> None:
@@ -82,6 +84,8 @@ class Judge(LoopObserver):
             self._look_at = now + self._loop.raft.options.heartbeat_interval // 2
             self.look()
             self._look_at_differences()
+        elif self._awaits_record:
+            self.look()
         if self._is_urgent:
             self._record()
 
@@ -101,7 +105,9 @@ class Judge(LoopObserver):
     def look(self) -> None:
         if self._is_deciding or not self._may_decide():  # Announcing a verdict can stage the next batch.
             return
-        self._is_deciding = True
+        if self._awaits_record and not self._recorder.is_ready:
+            return
+        self._is_deciding, self._awaits_record = True, False
         try:
             self._decided = max(self._decided, self._docket.record.settled)
             while self._follow(decide(tally := self._tally()), tally):
@@ -116,15 +122,20 @@ class Judge(LoopObserver):
         awaited = [
             node
             for node in voters
-            if node not in absent
-            and node not in self._ignored
-            and (ballots[node].able if node in ballots else members.has_machine(node))
+            if node not in absent and (ballots[node].able if node in ballots else members.has_machine(node))
         ]
+        # A ballot from before the latest abandonment may count on that entry.
+        entry, record = self._docket.last_abandonment
+        for node, each in ballots.items() if entry > self._decided else ():
+            if each.read_index < record and each.staged >= entry:
+                marks = {index: mark for index, mark in each.marks.items() if index < entry}
+                ballots[node] = each._replace(staged=entry - 1, marks=marks, failed_index=0)
         return Tally(
             leader=raft.node_id,
             configuration=raft.configuration,
             ballots={node: ballots[node] for node in voters if node in ballots},
             awaited=awaited,
+            slow=self._ignored,
             absent=[node for node in voters if node in absent],
             same_build=len(members.builds(voters)) == 1,
             compares=not self._docket.record.split,
@@ -150,10 +161,10 @@ class Judge(LoopObserver):
         if isinstance(decision, Settle):
             self._settle(decision)
             ahead = {node: max(each.staged, each.failed_index) for node, each in tally.ballots.items()}
-            return (
-                quorum_value(tally.configuration, ahead) if self._has_majority else max(ahead.values())
-            ) > self._decided
+            reach = quorum_value(tally.configuration, ahead) if self._has_majority else max(ahead.values())
+            return reach > self._decided
         if decision is not None:
+            self._awaits_record = True
             self._record(decision)
         return False
 

@@ -30,7 +30,7 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     disputes: bool = False
     """Whether the cluster's state may be the wrong one, so that this node takes no copy."""
     copies: int = 0
-    builds: tuple[str, ...] = ()
+    builds: dict[str, str] = {}
     """The members' builds at the last of those copies."""
     source: str = ""
     copied_at: int = 0
@@ -66,12 +66,12 @@ class Repair:
         self._store(replace(self.standing, differs_at=0, difference="", disputes=False))
 
     def begin_anew(self) -> None:
-        self._store(replace(self.standing, copies=0, builds=()))
+        self._store(replace(self.standing, copies=0, builds={}))
 
     def copied(self, index: int, source: str, *, had_given_way: bool) -> None:
         self._copied_at, standing = self._loop.now(), self.standing
         copies = standing.copies + had_given_way
-        builds = self._builds() if had_given_way else standing.builds
+        builds = standing.builds | self._builds() if had_given_way else standing.builds
         self._store(Standing(0, "", False, copies, builds, source, index, standing.premature_skips))
 
     @property
@@ -82,12 +82,13 @@ class Repair:
         """Allow copies again once the last one has lasted, or a member has another program."""
         if not self.standing.copies:
             return
+        builds = self.standing.builds
         has_lasted = is_sound and self._loop.now() >= self._copied_at + SOUND_NS
-        if has_lasted or (not self._members.disconnected() and self._builds() != self.standing.builds):
+        if has_lasted or any(builds.get(node, build) != build for node, build in self._builds().items()):
             self.begin_anew()
 
-    def _builds(self) -> tuple[str, ...]:
-        return tuple(each.build for each in self._members.known().values())
+    def _builds(self) -> dict[str, str]:
+        return {node: each.build for node, each in self._members.known().items()}
 
     def _store(self, standing: Standing) -> None:
         self.standing = standing

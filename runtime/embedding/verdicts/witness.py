@@ -80,7 +80,7 @@ class Witness(LoopObserver):
         orders = Orders(
             rules=rules,
             votes=votes,
-            abandoned=docket.abandoned,
+            abandoned=docket.abandoned_from(index),
             premature=self._premature,
             scans=docket.scans,
             is_silent=partial(_is_silent, (*self._known_up_to(index + PIECE_ENTRIES), *self._hints)),
@@ -96,7 +96,7 @@ class Witness(LoopObserver):
             return 0
         return self._unsettled[0][0] - 1 if self._unsettled else self._staging.reached_index
 
-    def staged(self, orders: Orders, batch: Batch) -> None:
+    def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
         if batch.results:
             self.last_command = batch.last_index
@@ -110,6 +110,8 @@ class Witness(LoopObserver):
             self._applied_anyway(batch.contradicted)
         if (failure := batch.failure) is not None and failure.error and self.survives(failure):
             _LOG.error("apply_failed", index=failure.index, error=failure.error, exc_info=failure.__cause__)
+        for index in sorted(self._docket.abandoned_from(first).keys() - orders.abandoned.keys()):
+            self._abandoned(index)  # The record has arrived during the batch.
         self._check()
         if failure is not None or (orders.votes and batch.marks):
             self._vote()
@@ -130,16 +132,12 @@ class Witness(LoopObserver):
     # -- the cluster's outcomes ---------------------------------------------------------------------
 
     def _follow(self, at: int, verdict: Verdict) -> None:
-        standing, staging = self._repair.standing, self._staging
+        standing = self._repair.standing
         if isinstance(verdict, Settled):
             self._learn(verdict)
             self._drop_marks(verdict.through)
         elif isinstance(verdict, Abandoned):
-            if staging.failure is not None and staging.failure.index == verdict.index:
-                staging.go_on()
-                self._show()
-            elif self._from < verdict.index <= staging.reached_index and verdict.index not in self.skipped:
-                self._applied_anyway(verdict.index)
+            self._abandoned(verdict.index)
         elif isinstance(verdict, Keep) and verdict.node != self._loop.raft.node_id:
             self._repair.is_sound_again()
             self._repair.begin_anew()
@@ -148,9 +146,17 @@ class Witness(LoopObserver):
             self._repair.is_sound_again()
             self._show()
 
+    def _abandoned(self, index: int) -> None:
+        staging = self._staging
+        if staging.failure is not None and staging.failure.index == index:
+            staging.go_on()
+            self._show()
+        elif self._from < index <= staging.reached_index and index not in self.skipped:
+            self._applied_anyway(index)
+
     def told(self, peer: str, outcomes: Outcomes) -> None:
-        """The leader announces outcomes on which a majority agrees."""
-        if peer == self._loop.raft.leader:
+        """The leader announces outcomes on which a majority agrees. A stalled node makes do with their records."""
+        if peer == self._loop.raft.leader and not self._loop.applier.stalled:
             self._needs_reading = max(self._needs_reading, outcomes.read_index)
             self._told = outcomes.through
             self._early.append(outcomes)
@@ -212,7 +218,8 @@ class Witness(LoopObserver):
             difference += f", which came from another program{library}"
         # If a command gives another outcome on each fresh copy, then the program is not deterministic.
         repeats = index not in scans and self._repair.standing.copies >= COPIES_MAX
-        self.give_way(index, difference, disputes=same_build and (repeats or not known.firm))
+        doubts = not known.firm and self._loop.raft.is_voter and index not in self._docket.abandoned
+        self.give_way(index, difference, disputes=same_build and (repeats or doubts))
 
     def _applied_anyway(self, index: int) -> None:
         if index > self._docket.record.split_index:
@@ -257,6 +264,7 @@ class Witness(LoopObserver):
             applied=applier.last_applied,
             staged=applier.last_applied if is_wrong else staging.reached_index,
             marks=marks,
+            read_index=self._docket.read_index,
             firm=self._weak_through <= after,
             votes=bool(self._unsettled) or bool(admitted and admitted.votes),
             able=not applier.stalled,

@@ -146,7 +146,7 @@ async def test_dismissing_counts_more_commands_than_it_lists():
 async def test_dismissed_replicas_are_compared_again():
     async with three(careless) as fleet:
         await propose(fleet, "a")
-        assert "different outcomes" in (await ask(fleet, DismissFindings())).split
+        assert "differs on n1 and on" in (await ask(fleet, DismissFindings())).split
         assert not (await ask(fleet, GetMachine())).findings.split
         await pass_time(10)
         assert (await ask(fleet, GetMachine())).findings.split

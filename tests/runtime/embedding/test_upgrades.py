@@ -74,7 +74,7 @@ async def test_the_machines_file_and_a_backup_both_refuse_an_older_program(tmp_p
         await node.propose("a")
         assert "machine version 2" in await cli(fleet, "log", "tail")
         await node.backup(tmp_path / "backup")
-        node._started.server.versions._record = lambda: None  # Any later entry would record the version again.
+        node._started.server.court.gate._store_version = lambda: None  # Any later entry would record the version again.
         node._started.server.directory.record_machine_version(1)  # As after a crash right after the migration.
         with pytest.raises(MachineTooOld, match="the state of"):
             await fleet.deploy(FIRST, "n1")
@@ -88,7 +88,7 @@ async def test_the_machines_file_and_a_backup_both_refuse_an_older_program(tmp_p
 
 async def test_stalled_nodes_are_shown_forward_proposals_and_keep_no_part_of_the_command():
     older = release(unknown="new")
-    async with Fleet(FIRST, older, older, on_disk=True, election_timeout_s=1) as fleet:
+    async with Fleet(FIRST, older, older, on_disk=True, election_timeout_s=1, on_error="stop") as fleet:
         await fleet.transfer_leadership("n2")
         await asyncio.gather(*(fleet.nodes["n1"].propose(name, id=name) for name in ("before", "new")))
         await fleet.restart("n3")
@@ -134,7 +134,7 @@ async def test_a_query_that_meets_damage_is_logged(caplog):
 
 
 async def test_a_migration_that_fails_halfway_can_be_corrected():
-    async with Fleet(FIRST, on_disk=True) as fleet:
+    async with Fleet(FIRST, on_disk=True, on_error="stop") as fleet:
         await fleet.nodes["n1"].propose("a")
         await fleet.deploy(release("DELETE FROM names; DELETE FROM absent"), "n1")
         (error,) = await fleet.failures()

@@ -101,7 +101,7 @@ class DiskReads:
                 except BaseException as error:  # This fails only the read.
                     if isinstance(error, StorageError):  # The caller may not tell an operator.
                         _LOG.error("query_storage_failed", error=error.message, next_step=error.next_step)
-                    group.answers.append((None, 0, error))
+                    group.answers.append((None, index, error))
 
     def _relieve(self, group: _Group) -> None:
         self._waiting[:0] = group.take_unbegun()

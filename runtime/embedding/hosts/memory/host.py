@@ -10,7 +10,7 @@ from .....raft.core.entry import Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.budget import BUDGET_NS
 from ...applying.batches import Batch, Job, reaches_point, run_batch
-from ..interface import Query, Site
+from ..interface import Answer, Query, Site
 from .state import EmbeddedMachine, Prepared
 
 
@@ -86,8 +86,13 @@ class MemoryHost:
         done(outcome)
 
     def read(self, query: Query, staged_index: int) -> None:
-        if not query.answer.done():
-            query.answer.set_result((query.function(), staged_index, None))
+        if query.answer.done():
+            return
+        try:
+            answer: Answer = query.function(), staged_index, None
+        except Exception as error:  # This fails only the read.
+            answer = None, staged_index, error
+        query.answer.set_result(answer)
 
     def stop(self) -> None:
         pass

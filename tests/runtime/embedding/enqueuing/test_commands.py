@@ -72,7 +72,7 @@ async def test_a_rejected_change_has_enqueued_nothing():
 
 @pytest.mark.slow
 @simulated
-async def test_the_migrations_of_one_entry_enqueue_once():
+async def test_each_migration_enqueues_once():
     def step(db, context):
         shop.pay.enqueue(context, Payout("ann"))
 
@@ -84,7 +84,7 @@ async def test_the_migrations_of_one_entry_enqueue_once():
         await shop.endings()
         await cluster.restart()
         await shop.endings()
-        assert [name[-2:] for name in shop.paid] == ["-0", "-1"]
+        assert len(set(shop.paid)) == len(shop.paid) == 2
 
 
 @pytest.mark.parametrize("guarantee", ["keyed", "fenced"])

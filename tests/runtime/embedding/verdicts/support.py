@@ -13,6 +13,7 @@ from fencepost.raft.node.apply.cluster import encode_change
 from fencepost.raft.node.waiters.proposals import ProposalSink
 
 from ....waiting import eventually_async
+from ..disk.support import pass_time
 from ..upgrades import Fleet
 
 SCHEMA = "CREATE TABLE stock (item PRIMARY KEY, count); CREATE TABLE idle (note); INSERT INTO idle VALUES ('kept')"
@@ -73,7 +74,14 @@ class Stores(Fleet):
         """Append a verdict, as an operator's command does."""
         leader = next(node for node in self.nodes.values() if node.status.role == "leader")
         leader._started.server.loop.propose_internal(EntryKind.CLUSTER, [encode_change(verdict)], _Sink(), [None])
-        await asyncio.sleep(1)
+        await pass_time(1)
+
+    def delay(self, name, seconds):
+        """Let the machine's thread end each job that long after executing it. Returns a function that ends this."""
+        host, loop = self.nodes[name]._started.server.staging.host, asyncio.get_running_loop()
+        run = host._run
+        host._run = lambda work, done=id: run(work, lambda result: loop.call_later(seconds, done, result))
+        return lambda: delattr(host, "_run")
 
     async def copied(self, name, times=1):
         await eventually_async(lambda: self.copies[name] >= times and self.nodes[name].status.ready)

@@ -12,9 +12,10 @@ from fencepost.runtime.embedding.verdicts.decide import Settle, Tally, Wait, dec
 
 X, Y = mark_of(True, 1, b"", ()), mark_of(True, 2, b"", ())
 X_WITH_MORE = mark_of(True, 1, b"more", ())
-BLANK = Ballot(10, 10, 10, {}, True, True, True, "build", "", 0, 0, 0, "", False, 0, "", False)
+BLANK = Ballot(10, 10, 10, {}, 10, True, True, True, "build", "", 0, 0, 0, "", False, 0, "", False)
 FAILED = BLANK._replace(failed_index=11, error="KeyError: 1", abandons=True)
 STOPPED = FAILED._replace(abandons=False, able=False)
+SKIPS = FAILED._replace(error="", able=False)
 WITHOUT_STATE = BLANK._replace(able=False)
 DOWN = None
 
@@ -28,7 +29,7 @@ def verdict(*given, same_build=True, term_start=5, compares=True):
     ballots = {node: each for node, each in nodes.items() if each}
     awaited, absent = [node for node in ballots if ballots[node].able], nodes.keys() - ballots.keys()
     configuration = Configuration(tuple(nodes))
-    tally = Tally("a", configuration, ballots, awaited, absent, same_build, compares, 10, (), term_start, {})
+    tally = Tally("a", configuration, ballots, awaited, (), absent, same_build, compares, 10, (), term_start, {})
     return words(decide(tally))
 
 
@@ -57,8 +58,12 @@ def words(decision):
         ((has(X), has(X), has(Y), has(Y), BLANK), "wait, or else split"),
         ((FAILED, FAILED, has(X)), "abandon"),
         ((FAILED, FAILED, DOWN), "abandon"),
-        ((FAILED, BLANK, DOWN), "wait, or else abandon"),
-        ((FAILED, has(X), DOWN), "record x weakly"),
+        ((FAILED, BLANK, DOWN), None),
+        ((FAILED, has(X), DOWN), "wait, or else split"),
+        ((SKIPS, STOPPED, DOWN), "abandon"),
+        ((SKIPS, WITHOUT_STATE, WITHOUT_STATE), None),
+        ((SKIPS._replace(failed_index=7), has(X), has(X)), "tell x"),
+        ((SKIPS._replace(failed_index=7), SKIPS._replace(failed_index=7), has(X)), "abandon"),
         ((FAILED, WITHOUT_STATE, WITHOUT_STATE), "abandon"),
         ((has(X, Y), STOPPED, STOPPED), "record xy weakly"),
         ((STOPPED, STOPPED, STOPPED), None),
@@ -75,6 +80,7 @@ def test_nodes_of_one_build(ballots, expected):
 
 
 def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_their_results():
+    assert verdict(FAILED, has(X), DOWN, same_build=False) == "record x weakly"
     assert verdict(has(X), has(X_WITH_MORE), BLANK, same_build=False) == "record x"
     assert verdict(has(Y), has(X), WITHOUT_STATE, same_build=False) == "record y weakly"
 
