@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from ....base.units import MILLISECOND
+from ....runtime.embedding.hosts.lag import LAG_TIMEOUTS
 from ...sim.application import journal_entry
 from ...sim.on_disk.rows import REJECTED
 from ...sim.on_disk.store import set_back
@@ -32,10 +33,12 @@ def slow(stage: Stage, name: str, extra_ms: int, for_ns: int) -> None:
     host.machine_extra_ns = extra_ms * MILLISECOND
     world.later(for_ns, setattr, host, "machine_extra_ns", 0)
     if stage.over and leader:
-        term = leader.raft.current_term
+        term, apart_ns = leader.raft.current_term, for_ns // SLOW_WRITES
+        if SLOW_WRITES * host.machine_extra_ns > LAG_TIMEOUTS * world.options.election_timeout:
+            apart_ns = max(apart_ns, host.machine_extra_ns)  # A leader that falls so far behind has to hand over.
         for _ in range(SLOW_WRITES):
             stage.other_client().propose(stage.new_id(), journal_entry("", stage.new_id()))
-            world.run_for(for_ns // SLOW_WRITES)
+            world.run_for(apart_ns)
         if not leader.leads or leader.raft.current_term != term:
             raise world.violation(f"liveness: {leader.name} lost term {term} because the machine of {name} is slow")
 
