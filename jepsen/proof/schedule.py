@@ -10,7 +10,7 @@ from random import Random
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from ...base.levels import STAMPS_LEVEL
+from ...base.levels import MACHINES_LEVEL, STAMPS_LEVEL
 from ...base.units import MILLISECOND, SECOND
 from ...raft.core.level import SUPPORTED_LEVEL
 from ..sim.streams import stream
@@ -74,8 +74,10 @@ HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 MACHINE_KINDS = [name for name in KINDS if name.startswith("machine.")]
 ON_DISK_SHARE = 0.25
 """The share of machines on disk among the runs that start empty and have no holders. They get faults of their own."""
+VOTES_SHARE = 0.5
+"""The share of the machines on disk whose results wait for votes, from feature level 7."""
 ENQUEUES_SHARE = 0.4
-"""The share of machines that enqueue, among the runs that start empty, at the newest level and without holders."""
+"""The share of machines that enqueue, among the runs that start empty, at level 6 or later and without holders."""
 SLOW_LOAD = "snapshot.slow-load"
 SLOW_LOAD_SHARE = 0.08
 DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
@@ -138,9 +140,10 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     if focus is not NO_FOCUS:
         # A limit, or smaller batches, would thin out the commands that a focus relies on.
         settings |= {"max_pending": 0, "one_per_lane": 0, "lacking": "", **focus.settings}
-    if settings["on_disk"]:
-        settings["level"] = SUPPORTED_LEVEL  # At lower levels, a machine on disk takes no commands.
-    may_enqueue = focus is NO_FOCUS and settings["level"] == SUPPORTED_LEVEL and not (hard_state or holders)
+    if settings["on_disk"] and settings["level"] < MACHINES_LEVEL:
+        settings["level"] = SUPPORTED_LEVEL  # At those levels, a machine on disk takes no commands.
+    settings.setdefault("votes", int(settings["on_disk"] and stream(seed, "votes").random() < VOTES_SHARE))
+    may_enqueue = focus is NO_FOCUS and settings["level"] >= MACHINES_LEVEL and not (hard_state or holders)
     settings.setdefault("enqueues", int(may_enqueue and stream(seed, "enqueues").random() < ENQUEUES_SHARE))
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
@@ -240,7 +243,7 @@ def _settings(random: Random) -> dict[str, Any]:
         "retention_s": random.choice((0, 300)),
         "on_dead": random.choice(("continue", "block")),
         "queryable": random.choice((0, 1)),
-        "level": random.choice((1, 2, STAMPS_LEVEL, *[SUPPORTED_LEVEL] * 5)),
+        "level": random.choice((1, 2, STAMPS_LEVEL, MACHINES_LEVEL, *[SUPPORTED_LEVEL] * 4)),
         "horizon_s": random.choice((0, HORIZON_S, HORIZON_S)),
         "rate": random.choice((0, 10)),
         "max_pending": random.choice((0, 0, 8, 24)),

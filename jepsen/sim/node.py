@@ -72,7 +72,7 @@ class SimNode(WiredNode):
         self.process = process
         self._world = world
         model = self.registers = world.application()
-        self.driver = SimDriver(self, model, world.machine_version) if isinstance(model, DiskModel) else None
+        self.driver = SimDriver(self, model, world) if isinstance(model, DiskModel) else None
         self.loads = 0
         """How many received snapshots this process has begun to load."""
         self.effects_thread = process.thread()

@@ -71,6 +71,7 @@ class World:
         level: int = SUPPORTED_LEVEL,
         on_end: OnEndByEffect | None = None,
         application: Callable[[], Registers] = Registers,
+        votes: bool = False,
         source: bool = False,
         keep_rows: bool = False,
         stall_after_ns: int = STALL_AFTER_NS,
@@ -79,6 +80,8 @@ class World:
         self.application = application
         """Makes a node's state machine for plain proposals."""
         self.on_disk = application is DiskModel
+        self.votes = votes
+        """Whether the results of a machine on disk wait for votes."""
         self.machine_version = 1
         """The version of the machine on disk in each process that starts from now on."""
         self.retention = retention

@@ -56,8 +56,9 @@ class _Replaying(Property):
 
 
 class ExactCommands(_Replaying):
-    """Each applied change has exactly its commands and cancellations, on every node, and no default id repeats.
+    """Each applied change has exactly its commands and cancellations, on every node.
 
+    A default id repeats only if a command ends in the same state again, and the machine enqueues something for that.
     The commands get their lane positions in the order of enqueuing. ``LaneOrder`` checks that effects follow those.
     """
 
@@ -66,15 +67,15 @@ class ExactCommands(_Replaying):
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
-        self._owed: list[tuple[int, Step]] = []
-        """The steps that have to be in the queue, each after the index of its change."""
+        self._owed: list[tuple[int, Step, Change]] = []
+        """The steps that have to be in the queue, each between the index of its change and that change."""
         self._queues: dict[tuple[int, int], list[Enqueued]] = {}
         """The checked queue, by incarnation and log index."""
-        self._default_ids: dict[str, Enqueued] = {}
+        self._default_ids: dict[str, tuple[Enqueued, Change]] = {}
 
     def _begin(self, replay: Replay) -> None:
         self._owed = [
-            (index, step)
+            (index, step, change)
             for index, command in replay.commands
             if (change := change_in(command))
             for number, step in enumerate(change.steps)
@@ -86,7 +87,7 @@ class ExactCommands(_Replaying):
         machine, waiting = replay.machine, _queue(replay.machine)
         known = machine.commands.get(waiting[0].id) if waiting else None
         if change := _apply_change(replay, entry):
-            self._owed += [(entry.index, step) for step in change.steps]
+            self._owed += [(entry.index, step, change) for step in change.steps]
         elif is_outbox(entry, PLACE):
             made = machine.by_index.get(entry.index)
             if _queue(machine) != waiting:
@@ -101,11 +102,13 @@ class ExactCommands(_Replaying):
         queue, at = _queue(replay.machine), replay.applier.last_applied
         if len(queue) != len(self._owed):
             raise self.broken(f"at index {at} the queue has {queue}, and the changes call for {self._owed}")
-        for each, (index, step) in zip(queue, self._owed, strict=True):
+        for each, (index, step, change) in zip(queue, self._owed, strict=True):
             if (each.index, _step_of(each)) != (index, replace(step, id=step.id or each.id)):
                 raise self.broken(f"the queue has {each} where entry {index} has enqueued {step}")
-            if not step.id and self._default_ids.setdefault(each.id, each) != each:
-                raise self.broken(f"{each} has the default id of {self._default_ids[each.id]}")
+            if not step.id:
+                first, earlier = self._default_ids.setdefault(each.id, (each, change))
+                if first != each and not (first.number == each.number and _is_same_ending(earlier, change)):
+                    raise self.broken(f"{each} has the default id of {first}")
         self._queues[self.ledger.incarnation, at] = queue
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
@@ -204,6 +207,13 @@ def _apply_change(replay: Replay, entry: Entry) -> Change | None:
     replay.applier.apply([entry])
     last = replay.commands[-1:] if entry.kind == EntryKind.EMBEDDED else []
     return next((change_in(command) for index, command in last if index == entry.index), None)
+
+
+def _is_same_ending(one: Change, other: Change) -> bool:
+    if not (one.ending and other.ending):
+        return False
+    first, second = json.loads(one.ending), json.loads(other.ending)
+    return all(first[field] == second[field] for field in ("command_id", "state"))
 
 
 def _queue(machine: OutboxState) -> list[Enqueued]:

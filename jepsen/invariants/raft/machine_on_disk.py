@@ -1,11 +1,12 @@
 """A machine on disk has each committed change once, and gives the same results however its state was recovered.
 
 A snapshot, which lets the log be compacted, covers only what the machine has synced. The version rises
-only when every member has the new one.
+only when every member has the new one. Its indexes keep the order that docs/machines.md gives.
 """
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 from msgspec.structs import replace
@@ -31,6 +32,34 @@ class MachineOnDisk(Property):
             if result != wanted and not _is_dispensable(node, entry, result, wanted):
                 raise self.broken(f"{node} answers {entry} with {result!r}, and not with {wanted!r}")
         driver.unchecked.clear()
+        self._check_indexes(node)
+
+    def stepped(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
+        if actions.restore is None:  # The core has that snapshot a moment before the machines do.
+            self._check_indexes(node)
+
+    def _check_indexes(self, node: ObservedNode) -> None:
+        if (driver := node.node.driver) is None:
+            return
+        raft, state = node.raft, driver.state
+        position, staged = {"position": state.position.index}, {"staged_index": driver.staged_index}
+        orders = [
+            {
+                "keep_from - 1": driver.store.keep_from - 1,
+                "snapshot": raft.snapshot.last_index if raft.snapshot else 0,
+                "last_applied": node.node.applier.last_applied,
+                **staged,
+                "apply_reported": raft.apply_reported,
+                "commit_index": raft.commit_index,
+            }
+        ]
+        if not driver.busy:  # Otherwise the machine's thread is ahead of what the loop knows.
+            orders.append(position | staged)
+            if not node.node.applier.stalled:  # Otherwise the files are behind the snapshot.
+                orders.append(position | {"stored": state.stored.index})
+        for order in orders:
+            if any(lower > higher for lower, higher in pairwise(order.values())):
+                raise self.broken(f"the indexes of {node} are out of order: {order}")
 
     def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         if (driver := node.node.driver) and isinstance(event, SnapshotTaken) and not event.whole:

@@ -64,8 +64,8 @@ MUTANTS = (
     _mutant(
         "subscribers get repeated and refused proposals",
         EmbeddedMachine.was_applied,
-        "if not envelope.operation_id or envelope.retention is None:",
-        "if True:",
+        "(tracked := self._was_tracked_as_applied(index))",
+        "(tracked := True)",
     ),
     _mutant("proposals are not checked before the log", ClientService._propose, "body = check(body)", "pass"),
     _mutant(

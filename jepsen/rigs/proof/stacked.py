@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ....base.levels import STAMPS_LEVEL
+from ....base.levels import MACHINES_LEVEL, STAMPS_LEVEL
 from ....base.units import SECOND
 from ....raft.core.level import SUPPORTED_LEVEL
 from ...proof.faults import KINDS
@@ -42,11 +42,11 @@ PLANS = Path("build/stacked")
 def stacked_plan(seed: int) -> Plan:
     random = stream(seed, "stacked")
     (finales,) = random.choices(list(FINALES), list(FINALES.values()))
-    level = random.choice((STAMPS_LEVEL, *[SUPPORTED_LEVEL] * 7))
+    level = random.choice((STAMPS_LEVEL, MACHINES_LEVEL, *[SUPPORTED_LEVEL] * 6))
     settings = CHEAP | {
         "level": level,
         "on_end": random.choice((0, 1)),
-        "enqueues": int(random.random() < 0.25 and level == SUPPORTED_LEVEL),
+        "enqueues": int(random.random() < 0.25 and level >= MACHINES_LEVEL),
         "snapshot_entries": random.choice((0, 20, 60)),
         "finales": len(finales),
     }

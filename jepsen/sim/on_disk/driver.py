@@ -12,12 +12,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ....api.method import Request, method, serves
+from ....base.errors import NotLeader
 from ....base.principal import READ
 from ....base.replies import Reply
 from ....raft.core.entry import Entry
 from ....raft.reports import Consistency, Read
 from ....runtime.embedding.applying.applier import Executed, ProposalApplier
 from ....runtime.embedding.applying.envelope import decode_result
+from ....runtime.embedding.applying.program import Policy
 from ....runtime.embedding.hosts.disk.host import DiskHost
 from ....runtime.embedding.hosts.disk.state import DiskState
 from ....runtime.embedding.hosts.interface import Answer
@@ -30,6 +32,7 @@ from .store import Store, Stored, newest_content
 
 if TYPE_CHECKING:
     from ..node import SimNode
+    from ..world import World
 
 
 @method("registers.view", READ)
@@ -45,6 +48,7 @@ class _Query:
     function: Callable[..., Any]
     answer: asyncio.Future[Answer]
     with_index: bool = True
+    installs: int = 0
 
 
 class _Applier(ProposalApplier[str, str]):
@@ -56,13 +60,15 @@ class _Applier(ProposalApplier[str, str]):
 
 
 class SimDriver(Staging):
-    def __init__(self, node: SimNode, model: DiskModel, version: int) -> None:
+    def __init__(self, node: SimNode, model: DiskModel, world: World) -> None:
         self._node = node
         self.model = model
-        self.store = Store(node.host.disk, version)
+        self.store = Store(node.host.disk, world.machine_version)
         self.unchecked: list[tuple[Entry, bytes, bytes]] = []
         """Applied entries, each with its result and with that of the model."""
-        super().__init__(DiskHost(DiskState(self.store, _Applier(self.store, TEXT, TEXT))))
+        policy = Policy(on_error="abandon" if world.votes else "stop")
+        self.state = DiskState(self.store, _Applier(self.store, TEXT, TEXT, policy))
+        super().__init__(DiskHost(self.state))
 
     def apply(self, entry: Entry) -> bytes:
         result = super().apply(entry)
@@ -92,7 +98,15 @@ class SimDriver(Staging):
     def view(self, request: ViewRegister, reply: Reply[Register]) -> None:
         def answered(answer: asyncio.Future[Answer]) -> None:
             value, index, error = answer.result()
-            reply(Register(value, read=Read(request.consistency, index, None)), error)
+            found = Register(value, read=Read(request.consistency, index, None))
+            if error or request.consistency is Consistency.STALE or not (voted := self.confirm(index, query.installs)):
+                reply(found, error)
+            else:
+                refusal = NotLeader("the other nodes have not confirmed this node's state")
+                voted.add_done_callback(lambda done: reply(found, None) if done.result() else reply(None, refusal))
+
+        def run() -> None:
+            query.installs = self.read(query)
 
         def confirmed(_: object, error: BaseException | None) -> None:
             if error is not None:
@@ -100,4 +114,4 @@ class SimDriver(Staging):
 
         query = _Query(lambda values: values.get(request.key), self._node.process.loop.create_future())
         query.answer.add_done_callback(answered)
-        self._node.service.reads.read(lambda: self.read(query), confirmed, request.consistency)
+        self._node.service.reads.read(run, confirmed, request.consistency)

@@ -61,6 +61,8 @@ class Store(Rows, DiskStateMachine[str, str]):
         self.committed = Stored(b"")
         self.synced_rows = 0
         """How many rows this process has made durable."""
+        self.keep_from = 0
+        """That of this process's latest batch."""
 
     def open(self) -> Iterable[bytes]:
         self._file = self._disk.open(FILE, create=FILE.name not in self._disk.top.seen)
@@ -72,7 +74,7 @@ class Store(Rows, DiskStateMachine[str, str]):
         return self.committed.bookmarks.values()
 
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
-        kept = len(self.committed.rows)
+        kept, self.keep_from = len(self.committed.rows), keep_from
         self._append(_Line(kept, self.rows[kept:], keep_from, {index: bookmark}))
 
     def restore(self, chunks: Iterable[bytes], index: int, bookmark: bytes) -> None:
