@@ -118,12 +118,15 @@ class ApplyBacklog:
         return self._applier.last_applied, self._staging.staged_index if self._staging else 0
 
     def _stage(self, staging: StagingMachine) -> None:
-        first = staging.staged_index + 1
-        if staging.busy or (self._awaiting_rest and staging.staged_index > self._applier.last_applied):
-            return
-        if entries := self._next(first, min(self._limit(), staging.limit())):
+        """A batch ends at a point. If it ends at once, the next follows, so that callers get their answers together."""
+        while not (staging.busy or (self._awaiting_rest and staging.staged_index > self._applier.last_applied)):
+            first, last = staging.staged_index + 1, self._limit()
+            if first > last or not (entries := self._next(first, min(last, staging.limit()))):
+                return
             to_point = -first % self._applier.point_entries + 1
             staging.stage(entries[:to_point], ends_at_point=len(entries) >= to_point)
+            if len(entries) <= to_point or not self._budget.has_time():
+                return
 
     def _continue(self) -> None:
         if not self._scheduled and self._applier.last_applied < self._limit():

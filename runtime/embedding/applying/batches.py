@@ -51,36 +51,41 @@ class Batch:
 def run_batch(
     applier: ProposalApplier[Any, Any],
     job: Job,
-    apply: Callable[[Entry, Batch], bytes],
-    scan: Callable[[Entry, Batch], None],
-) -> Batch:
-    """Try at least the first entry. ``apply`` passes an entry to ``applier``. Both it and ``scan`` may set its mark."""
-    batch, size, version, has_time = Batch(job.entries[-1].index), 0, applier.version, job.has_time
+    batch: Batch,
+    apply: Callable[[Entry], bytes],
+    scan: Callable[[Entry], None],
+    stride: int,
+) -> None:
+    """Fill ``batch``, trying at least the first entry, and looking at the time after each ``stride`` entries.
+
+    ``apply`` passes an entry to ``applier``. Both it and ``scan`` may set that entry's mark.
+    """
+    size, version, until_look, add_result = 0, applier.version, stride, batch.results.append
     applier.orders, votes, scans, marks = job.orders, job.orders.votes, job.orders.scans, batch.marks
     for entry in job.entries:
         if entry.kind != _EMBEDDED:
             if votes and entry.index in scans:
                 marks[entry.index] = 0
-                scan(entry, batch)
+                scan(entry)
             continue
         try:
-            batch.results.append(result := apply(entry, batch))
+            add_result(result := apply(entry))
         except CannotApply as failure:
             batch.last_index, batch.failure = entry.index - 1, failure
-            break
+            return
         size += len(result)
         if made := applier.enqueued:
             batch.enqueued[entry.index] = made
             marks[entry.index] = marks.get(entry.index, 0) | ENQUEUES
             size += sum([len(each.payload) for each in made])
-        elif votes:
-            marks.setdefault(entry.index, 0)
+        elif votes and entry.index not in marks:
+            marks[entry.index] = 0
         if applier.version != version:
             version = batch.versions[entry.index] = applier.version
-        if size > BATCH_RESULT_BYTES or not has_time():
+        until_look = until_look - 1 or stride
+        if size > BATCH_RESULT_BYTES or (until_look == stride and not job.has_time()):
             batch.last_index = entry.index
-            break
-    return batch
+            return
 
 
 def reaches_point(job: Job, batch: Batch) -> bool:

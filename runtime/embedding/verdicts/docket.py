@@ -42,9 +42,12 @@ class Docket:
 
     def read(self, index: int, older: Iterable[Entry] = ()) -> list[tuple[int, Verdict]]:
         """Read up to the committed ``index``. ``older`` has the cluster's entries that are no longer in memory."""
-        log, found = self._raft.log, list[tuple[int, Verdict]]()
-        entries = log.slice(max(self.read_index + 1, log.window_start), index)
-        for entry, verdict in _verdicts([*older, *entries] if older else entries):
+        log = self._raft.log
+        found: list[tuple[int, Verdict]] = []
+        entries = [
+            each for each in log.slice(max(self.read_index + 1, log.window_start), index) if each.kind == _CLUSTER
+        ]
+        for entry, verdict in _verdicts([*older, *entries]) if older or entries else ():
             if entry.index <= self.read_index:
                 continue
             self.record = record_after(self.record, verdict, entry)

@@ -108,7 +108,7 @@ class ProgramGate(LoopObserver):
             self._check_features(envelope.command)
         if admitted is None and self._peers.lacking_kinds:
             self._check_kind(proposal)
-        if self.is_rising():
+        if self._staging.version < self._program.version and self.is_rising():
             raise Busy("the state machine is being migrated")
         return True
 

@@ -11,7 +11,7 @@ from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Ballot, Message, Outcomes
 from ....raft.node.apply.backlog import PIECE_ENTRIES
-from ....raft.node.apply.verdicts import Abandoned, Keep, Settled, Split, Verdict
+from ....raft.node.apply.verdicts import Abandoned, Admitted, Keep, Settled, Split, Verdict
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
@@ -46,6 +46,8 @@ class Witness(LoopObserver):
         self._known: deque[Outcomes | Settled] = deque()
         """The cluster's outcomes from the staged index on, in order. A record is unpacked when it is needed."""
         self._hints = [_unpacked(each) for each in docket.hints]
+        self._usual: tuple[Admitted | None, Orders] | None = None
+        """The orders for most batches, and the program to which they belong."""
         self._early: deque[Outcomes] = deque(maxlen=EARLY_MAX)
         self._settled = docket.record.settled
         self._told = self._needs_reading = self._vote_at = self._weak_through = 0
@@ -76,6 +78,9 @@ class Witness(LoopObserver):
     def orders(self, index: int) -> tuple[Orders, int]:
         docket = self._docket
         admitted, last = docket.program_at(index)
+        is_usual = not self._known and docket.last_abandonment[0] < index and not self._repair.standing.source
+        if is_usual and (usual := self._usual) and usual[0] is admitted:
+            return usual[1], last
         rules, votes = (admitted.rules, admitted.votes) if admitted else (0, False)
         orders = Orders(
             rules=rules,
@@ -86,6 +91,8 @@ class Witness(LoopObserver):
             is_silent=partial(_is_silent, (*self._known_up_to(index + PIECE_ENTRIES), *self._hints)),
             is_copy=bool(self._source()),
         )
+        if is_usual:
+            self._usual = admitted, orders
         return orders, last
 
     def safe_index(self) -> int:
@@ -110,8 +117,9 @@ class Witness(LoopObserver):
             self._applied_anyway(batch.contradicted)
         if (failure := batch.failure) is not None and failure.error and self.survives(failure):
             _LOG.error("apply_failed", index=failure.index, error=failure.error, exc_info=failure.__cause__)
-        for index in sorted(self._docket.abandoned_from(first).keys() - orders.abandoned.keys()):
-            self._abandoned(index)  # The record has arrived during the batch.
+        for index in self._docket.abandoned_from(first):
+            if index not in orders.abandoned:  # The record has arrived during the batch.
+                self._abandoned(index)
         self._check()
         if failure is not None or (orders.votes and batch.marks):
             self._vote()

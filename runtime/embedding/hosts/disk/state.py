@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
@@ -163,7 +164,8 @@ class DiskState(Generic[C, R]):
         first = job.entries[0].index
         if 0 <= (at := self.stored.index - first) < len(job.entries):
             self._check_entry(_position_of(job.entries[at]))
-        batch = run_batch(self.applier, job, self._apply, self._scan)
+        batch = Batch(job.entries[-1].index)
+        run_batch(self.applier, job, batch, partial(self._apply, batch), partial(self._scan, batch), 1)
         if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
         self._commit(job.snapshot_index, batch)
@@ -174,7 +176,7 @@ class DiskState(Generic[C, R]):
             )
         return batch
 
-    def _apply(self, entry: Entry, batch: Batch) -> bytes:
+    def _apply(self, batch: Batch, entry: Entry) -> bytes:
         applier, index = self.applier, entry.index
         if index <= self.stored.index:
             return self._replay(entry, batch)
@@ -202,7 +204,7 @@ class DiskState(Generic[C, R]):
                 batch.contradicted = batch.contradicted or index
         return result
 
-    def _scan(self, entry: Entry, batch: Batch) -> None:
+    def _scan(self, batch: Batch, entry: Entry) -> None:
         """Files that are ahead no longer have the rows of that entry."""
         if self._compares and entry.index > self.stored.index and (scan := self.applier.orders.scans.get(entry.index)):
             hashed, cursor = self._comparing._scan(scan.table, scan.after)

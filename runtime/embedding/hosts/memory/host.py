@@ -6,12 +6,15 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from .....base.errors import NotFound, SnapshotFailed
-from .....raft.core.entry import Snapshot
+from .....raft.core.entry import Entry, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.budget import BUDGET_NS
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ..interface import Answer, Query, Site
 from .state import EmbeddedMachine, Prepared
+
+STRIDE_ENTRIES = 16
+"""A batch looks at the time after this many entries. A look costs about as much as a simple command."""
 
 
 class MemoryHost:
@@ -72,11 +75,15 @@ class MemoryHost:
         return True
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
-        applier = self.applier
-        batch = run_batch(applier, job, lambda entry, _: (applier.intercept or applier.apply)(entry), lambda *_: None)
+        applier, batch = self.applier, Batch(job.entries[-1].index)
+        apply = applier.apply if applier.intercept is None else self._intercepted
+        run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES)
         if reaches_point(job, batch):
             batch.digest = applier.state_digest()
         done(batch)
+
+    def _intercepted(self, entry: Entry) -> bytes:
+        return (self.applier.intercept or self.applier.apply)(entry)
 
     def capture(self, whole: bool, done: OnCaptured) -> None:
         try:
