@@ -22,7 +22,9 @@ from ....base.levels import MACHINES_LEVEL, VERDICTS_LEVEL
 from ....base.token import FencingToken
 from ....outbox.dispatch.policy import RetryPolicy
 from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
+from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.command_state import CommandState
+from ....outbox.state.follow_ups import follow_up_id_of
 from ....outbox.state.on_end import MACHINE, is_follow_up_id
 from ....outbox.state.record import TERMINAL
 from ....outbox.state.state import OutboxState
@@ -61,7 +63,7 @@ class Deliveries:
     def propose(self, term: int, commands: Mapping[Attempt, bytes], done: Callable[[_Outcomes], None]) -> None:
         sink, entries, forget = _Sink(len(commands), done), {}, self._finished()
         for attempt, command in commands.items():
-            origin = _origin_of(attempt) if self.loop.applier.cluster.level >= VERDICTS_LEVEL else ""
+            origin = _origin_of(self.outbox, attempt) if self.loop.applier.cluster.level >= VERDICTS_LEVEL else ""
             entry = encode_envelope(
                 Delivery(attempt.operation_id, None, command, term, attempt.index, forget, attempt.effect, origin)
             )
@@ -96,10 +98,18 @@ class _Ending(msgspec.Struct):
     state: str
 
 
-def _origin_of(attempt: Attempt) -> str:
-    """The follow-up's own id is new each time that its command ends, as it can again after a restore or a redo."""
-    ending = msgspec.json.decode(attempt.payload, type=_Ending)
-    return "ending-" + hashlib.blake2b(f"{ending.state}:{ending.command_id}".encode(), digest_size=16).hexdigest()
+def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
+    """The follow-up's own id is new each time that its command ends, as it does again after a restore or a redo.
+
+    A command that is redriven and fails once more has a new ending, so those are counted.
+    """
+    ending, count = msgspec.json.decode(attempt.payload, type=_Ending), "0"
+    if ending.state != CommandState.SUCCEEDED and (command := outbox.commands.get(ending.command_id)) is not None:
+        names = [follow_up_id_of(outbox, command, row) for row in command.rows if row.state == ending.state]
+        is_countable = attempt.operation_id in names and len(command.rows) < HISTORY_ROWS_MAX
+        count = str(names.index(attempt.operation_id)) if is_countable else attempt.operation_id
+    text = f"{ending.state}:{count}:{ending.command_id}"
+    return "ending-" + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 class _Sink(ProposalSink):

@@ -31,25 +31,31 @@ async def test_a_release_that_adds_an_enqueue_does_not_send_it_for_old_entries(o
         assert shop.paid == ["first", new.operation_id]
 
 
-@simulated
-async def test_a_repeated_ending_enqueues_under_the_same_default_ids():
+async def refunds_for(*steps):
+    """The ids of what the endings enqueue. A step is the id of a new command that fails, or "redrive"."""
     shop, refunds = Shop(), []
     act = shop.act
 
     def refunding(context: ApplyContext, change, note):
-        if isinstance(change, Settled) and change.ending.command_id in "ab":
+        if isinstance(change, Settled) and change.ending.command_id in steps:
             refunds.append(shop.pay.enqueue(context, shop.payout("refund")))
         act(context, change, note)
 
     shop.act = refunding
     async with shop.running(1):
-        for name in "ab":
-            await shop.propose(Pay("nobody", id=name))
+        for step in steps:
+            await (shop.client.redrive(steps[0]) if step == "redrive" else shop.propose(Pay("nobody", id=step)))
             await shop.endings()
-        await shop.client.redrive("a")
-        await shop.endings()
-        assert refunds[0] == refunds[2] != refunds[1]
-        assert shop.paid == refunds[:2]
+    assert shop.paid == refunds
+    return refunds
+
+
+@simulated
+async def test_an_ending_enqueues_under_the_same_default_ids_in_another_history_and_a_new_ending_does_not():
+    first = await refunds_for("a", "redrive", "b")
+    again = await refunds_for("a", "c", "b", "redrive")  # As after a restore, the entries have other indexes and times.
+    assert len(set(first)) == 3
+    assert [again[0], again[3], again[2]] == first
 
 
 @pytest.mark.slow
