@@ -9,7 +9,7 @@ from ....base.errors import FencepostError, Outcome
 from ...sim.violation import Violation
 from .fleet import TICK_S, WITHIN_S, Fleet
 from .program import POISON_CENTS
-from .rules import CHANGED_NOTHING, Payment, Read, glance
+from .rules import CHANGED_NOTHING, SKIPPED, Payment, Read, glance
 
 TIMEOUT_S = 2.0
 
@@ -32,14 +32,14 @@ class Callers:
             elif name in self._fleet.nodes:
                 await self.pay(name, self.new_payment(name, is_poison=chance.random() < self._poison_share))
 
-    def new_payment(self, name: str, *, is_poison: bool = False, is_plain: bool = False) -> Payment:
+    def new_payment(self, name: str, *, is_poison: bool = False, is_plain: bool = False, account: str = "") -> Payment:
         """A careless program uses a new kind or field as soon as it has one. UUIDv7s are safe to retry at any age."""
         chance, traits = self._chance, () if is_plain else self._fleet.programs[name].TRAITS
         now_ms = asyncio.get_running_loop().clock.time_ns() // 10**6  # type: ignore[attr-defined]  # The simulator's.
         payment = Payment(
             id=str(UUID(int=now_ms << 80 | 7 << 76 | 2 << 62 | chance.getrandbits(62))),
             kind="Refund" if "kind" in traits and chance.random() < 0.4 else "Pay",
-            account=chance.choice("abc"),
+            account=account or chance.choice("abc"),
             cents=POISON_CENTS if is_poison else 1 if is_plain else chance.choice([-40, -7, 3, 10, 21]),
             note="gift" if "field" in traits and chance.random() < 0.4 else "",
         )
@@ -63,6 +63,8 @@ class Callers:
                 payment.open_tries -= 1
                 if error.code in CHANGED_NOTHING:
                     payment.answers.append(error.code)
+                elif "skip_entries" in error.message:  # The code is that of a refusal, but the id keeps this answer.
+                    payment.answers.append(SKIPPED)
                 elif error.outcome is Outcome.REFUSED:
                     payment.refusals.append(error.code)
             return False

@@ -12,7 +12,7 @@ from .program import POISON_CENTS
 
 ALTERED = "altered"
 """The note of a row that was altered."""
-DIFFERING = {"altered", "logic", "random", "raising", "rollback", "skip"}
+DIFFERING = {"altered", "logic", "random", "mixed raising", "rollback", "skip"}
 CAUSES = {
     "abandoned": {"raising", "skip", "altered"},
     "migration-failed": {"bad-migration"},
@@ -31,6 +31,7 @@ REFUSALS = {
 }
 CHANGED_NOTHING = {"PROPOSAL_REJECTED", "PROPOSAL_ABANDONED"}
 """The errors that answer an id for good."""
+SKIPPED = "skipped"
 
 
 class Row(NamedTuple):
@@ -80,7 +81,7 @@ class Payment:
     cents: int
     note: str
     answers: list[tuple[int, int] | str] = field(default_factory=list)
-    """Each receipt as position and balance, and each error of ``CHANGED_NOTHING``."""
+    """Each receipt as position and balance, each error of ``CHANGED_NOTHING``, and ``SKIPPED``."""
     refusals: list[str] = field(default_factory=list)
     """The other errors that refuse a try."""
     open_tries: int = 0
@@ -119,8 +120,9 @@ def false_alarms(history: History) -> Iterator[str]:
         for code in payment.refusals:
             if not REFUSALS.get(code, set()) & history.causes:
                 yield f"refused without a cause: {payment}"
-        is_innocent = payment.cents != POISON_CENTS and not history.causes & {"no majority", "skip"}
-        if is_innocent and "PROPOSAL_ABANDONED" in payment.answers:
+        is_innocent = payment.cents != POISON_CENTS and "no majority" not in history.causes
+        is_wrongly_skipped = SKIPPED in payment.answers and "skip" not in history.causes
+        if is_wrongly_skipped or (is_innocent and "PROPOSAL_ABANDONED" in payment.answers):
             yield f"abandoned without a cause: {payment}"
     for alarm, message in history.alarms.items():
         if not CAUSES[alarm] & history.causes:

@@ -75,8 +75,8 @@ class Story:
 
     async def _deploy(self, traits: Traits, count: int | None = None) -> None:
         """Restart the nodes one by one, without waiting until they are ready."""
+        self._causes |= traits | {f"mixed {each}" for each in (traits ^ self.release) & {"raising"}}
         fleet, self.release = self._fleet, traits
-        self._causes |= traits
         for name in self._chance.sample(fleet.names, len(fleet.names))[:count]:
             async with fleet.down(name, hand_over=self._chance.random() < 0.7):
                 await self._pause(1.5)
@@ -127,6 +127,7 @@ class Story:
             await self._callers.pay(self._victim(), payment)
             await asyncio.sleep(TICK_S)
         await self._skip(fleet.failed_at)
+        await self._callers.pay(self._victim(), payment)
 
     async def _skip(self, index: int) -> None:
         self._causes.add("skip")
@@ -142,11 +143,15 @@ class Story:
     async def _alter(self) -> None:
         name, statement = self._victim(), self._chance.choice(ALTERATIONS)
         if self._chance.random() < 0.5:
-            return await self._execute(name, statement)
-        async with self._fleet.down(name, hand_over=False):
-            return await self._execute(name, statement)
+            self._execute(name, statement)
+        else:
+            async with self._fleet.down(name, hand_over=False):
+                self._execute(name, statement)
+        # Otherwise a scan would mostly find the rows before a command does.
+        payments = [self._callers.new_payment(name, is_plain=True, account=account) for account in "ab"]
+        await asyncio.gather(*(self._callers.pay(name, payment) for payment in payments))
 
-    async def _execute(self, name: str, statement: str) -> None:
+    def _execute(self, name: str, statement: str) -> None:
         fleet = self._fleet
         self._causes.add("altered")
         # A node may be in a transaction, or have no file just now.

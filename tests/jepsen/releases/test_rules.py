@@ -4,6 +4,7 @@ import pytest
 
 from fencepost.jepsen.rigs.releases.rules import (
     ALTERED,
+    SKIPPED,
     History,
     Payment,
     Read,
@@ -57,7 +58,8 @@ def test_contradiction_is_found(history, final, problem):
         (History(causes={"altered"}, alarms={"split": "replicas differ"}), "tie"),
         (History(causes={"reworded"}, alarms={"diverged": "n1 differs"}), "altered"),
         (history_of(refusals=["FIELD_UNKNOWN"]), "field"),
-        (history_of(answers=["PROPOSAL_ABANDONED"]), "skip"),
+        (history_of(answers=["PROPOSAL_ABANDONED"]), "no majority"),
+        (history_of(answers=[SKIPPED]), "skip"),
     ],
 )
 def test_alarm_needs_its_cause(history, cause):
