@@ -397,7 +397,7 @@ class ProposalApplier(Generic[C, R]):
 
     def state_digest(self) -> bytes:
         """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
-        head = self.own_digest(self._digest_version)
+        head = self.own_digest(self._digest_version if self.orders.rules else 1)  # Release 0.6.0 knows only 1.
         with self.naming("state_digest"):
             return head if self._user_digest is None else head + self._user_digest()
 

@@ -89,7 +89,7 @@ class Witness(LoopObserver):
             premature=self._premature,
             scans=docket.scans,
             is_silent=partial(_is_silent, (*self._known_up_to(index + PIECE_ENTRIES), *self._hints)),
-            is_copy=bool(self._source()),
+            is_copy=votes and bool(self._source()),  # Without votes, no scan would ever confirm the copy.
         )
         if is_usual:
             self._usual = admitted, orders
