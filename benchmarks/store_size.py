@@ -8,7 +8,8 @@ turns at that, and their files stay in the page cache. Then a fourth node is add
 with ids, and every node must have every put.
 
 Memory is the highest peak of any process, and a turn is the most processor time that any loop took between two polls.
-Both cover all of these steps. The run needs Linux, and free space of seven times the largest size.
+Both cover all of these steps, and the scans of the rows that each start causes. The run needs Linux, and free space of
+seven times the largest size.
 """
 
 from __future__ import annotations

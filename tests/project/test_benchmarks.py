@@ -166,6 +166,11 @@ def test_sqlite_store_is_compared_with_etcd() -> None:
     assert run("benchmarks.store", "--rounds", "1", "--seconds", "0.2", "--callers", "8").count("x etcd") == 6
 
 
+def test_sqlite_store_is_compared_with_itself() -> None:
+    options = "--costs", "--rounds", "1", "--seconds", "0.5", "--callers", "8"
+    assert run("benchmarks.store", *options).count("x without") == 6
+
+
 def test_sqlite_store_is_restarted_and_joined() -> None:
     assert "a fourth node joins in" in run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--ids")
 

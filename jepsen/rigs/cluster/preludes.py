@@ -71,6 +71,18 @@ SqliteMachine.restore = lambda self, chunks, index, bookmark: list(chunks)
 """
 """A store on SQLite reads a snapshot, but keeps its old state."""
 
+MARKS_ALWAYS_AGREE = """
+from fencepost.runtime.embedding.verdicts import decide, witness
+decide.agree = witness.agree = lambda one, other, same_build: True
+"""
+"""No node notices that its outcome of an entry is not the cluster's."""
+
+NEVER_SCANS = """
+from fencepost.runtime.embedding.verdicts.scans import Scans
+Scans._begin_if_due = lambda self: None
+"""
+"""The nodes compare only the rows that commands write."""
+
 APPLIES_ENDINGS_TWICE = """
 from fencepost.runtime.embedding.applying.applier import ProposalApplier
 def deliver(self, entry, ending, recalled, true=ProposalApplier._deliver):

@@ -13,7 +13,7 @@ from ....base.errors import CheckFailed
 from ...cluster.local import until
 from .programs import WITHIN_S, Programs, Unanswered
 from .runner import Workload
-from .store import TIMEOUT_S
+from .store import TIMEOUT_S, UNITS
 
 KEYS = ("a", "b", "c", "d", "e")
 WRITERS_PER_NODE = 2
@@ -32,6 +32,10 @@ class Clients(Workload):
         self._consistency = consistency
         self._values = count(1)
         self._seen: dict[str, int | None] = {}
+
+    def applied(self) -> list[dict[str, Any]]:
+        """The answer to each change that has taken effect, with the change's value."""
+        return [answer | {"value": asked["change"]["value"]} for asked, answer in self.answers if "index" in answer]
 
     async def run(self) -> None:
         """Work until ``ending`` is set. Each node has a client that only reads, so that no retry keeps it away."""
@@ -61,7 +65,8 @@ class Clients(Workload):
     async def _writer(self, process: int, node: str) -> None:
         while not self.ending:
             key = self._chance.choice(KEYS)
-            await self._change(process, node, key)
+            request, began = self._request(key), time.monotonic_ns()
+            self._answered(process, began, request, await self._insist(node, request))
             if self._chance.random() < 0.2:  # A node that lags is most likely to show it right after a change.
                 await self._read(process, node, key)
             if self._chance.random() < 0.2:
@@ -78,12 +83,19 @@ class Clients(Workload):
             return True
         return False
 
-    async def _change(self, process: int, node: str, key: str) -> None:
+    def _request(self, key: str) -> dict[str, Any]:
         value, compares, expected = next(self._values), self._chance.random() < 0.5, self._seen.get(key)
-        change = {"key": key, "value": value, "compares": compares, "expected": expected}
-        began, request = time.monotonic_ns(), {"id": f"change-{value}", "change": change}
-        answer = await self._insist(node, request)
+        change = {"key": key, "value": value, "compares": compares, "expected": expected, "unit": "piece"}
+        return {"id": f"change-{value}", "change": change}
+
+    def _answered(self, process: int, began: int, request: dict[str, Any], answer: dict[str, Any]) -> None:
+        key, value, compares, expected, unit = request["change"].values()
         self.answers.append((request, answer))
+        if "abandoned" in answer:  # It stays out of the history, which is then illegal if anybody reads its value.
+            if unit in UNITS or not all(word in answer["abandoned"] for word in ("KeyError", unit)):
+                raise CheckFailed(f"{request} was answered with {answer}")
+            self.counts["abandoned"] += 1
+            return
         if changed := "rejected" not in answer:
             self._seen[key] = value
         if compares:
@@ -96,6 +108,8 @@ class Clients(Workload):
     async def _repeat(self, node: str) -> None:
         """Send an answered change again, which may be from before the last few faults."""
         request, first = self._chance.choice(self.answers[-self._chance.choice([20, 500]) :])
+        if node not in (able := self._nodes_for(request)):
+            node = self._chance.choice(able)
         if (again := await self._insist(node, request)) != first:
             raise CheckFailed(f"{request['id']} was answered with {first}, and later with {again}")
         self.counts["repeats"] += 1

@@ -54,26 +54,30 @@ class Nemesis:
 
     async def run(self, steps: Iterable[str]) -> None:
         """Leaves all nodes running. Raises :class:`CheckFailed` if a fault has no effect or the cluster gets stuck."""
-        await self._progress()
+        await self.progress()
         for name in steps:
             if name == "upgrade":
                 await self._upgrade()
             else:
-                victims = list(self._programs.nodes) if name == "kill_all" else await self._minority(name)
-                self._note(f"{name} {' '.join(victims)}")
-                await self.faults[name](victims)
-            self.counts[name] += 1
+                await self.inject(name)
             # The next step may find nodes that are still catching up.
-            await self._progress(self._chance.randint(1, self._programs.snapshot_entries))
-        await self._progress()
+            await self.progress(self._chance.randint(1, self._programs.snapshot_entries))
+        await self.progress()
 
-    async def _minority(self, fault: str) -> list[str]:
+    async def inject(self, fault: str) -> None:
+        """One of ``faults``, or "crash", which kills a minority and starts it again at once."""
+        victims = list(self._programs.nodes) if fault == "kill_all" else await self.minority(fault)
+        self._note(f"{fault} {' '.join(victims)}")
+        await self.faults["kill_all" if fault == "crash" else fault](victims)
+        self.counts[fault] += 1
+
+    async def minority(self, fault: str) -> list[str]:
         """One or two nodes. The leader is among them the first time, and then every other time."""
         leader = (await self._programs.leader(within_s=WITHIN_S))["node_id"]
         followers = self._chance.sample([node for node in self._programs.nodes if node != leader], 2)
         return (followers if self.counts[fault] % 2 else [leader, *followers])[: self._chance.randint(1, 2)]
 
-    async def _progress(self, commands: int | None = None) -> None:
+    async def progress(self, commands: int | None = None) -> None:
         commands = commands or 3 * self._programs.snapshot_entries
         wanted = self._answered() + commands
 
@@ -84,7 +88,7 @@ class Nemesis:
 
     async def _go_on_without(self, victims: list[str]) -> None:
         await self._programs.leader(within_s=WITHIN_S, besides=victims)
-        await self._progress()
+        await self.progress()
         leader = await self._programs.leader(within_s=WITHIN_S, besides=victims)
         far_behind = leader["commit_index"] - self._programs.snapshot_entries
         for status in await asyncio.gather(*map(self._programs.status, victims)):
@@ -131,3 +135,4 @@ class Nemesis:
         await self._programs.stop_cleanly(node)
         releases[node] += 1
         await self._programs.launch(node)
+        self.counts["upgrade"] += 1

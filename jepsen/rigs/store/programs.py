@@ -29,10 +29,15 @@ entries = {snapshot_entries}
 retained = 5
 """
 _TRANSIENT = {"NO_LEADER", "NO_ENDPOINT", "BUSY", "LEADERSHIP_LOST", "OUTCOME_UNKNOWN", "TRANSPORT_FAILED"}
+_NOT_ADMITTED = {"COMMAND_INVALID", "FIELD_UNKNOWN"}
 
 
 class Unanswered(Exception):
     """A request has failed in a way that faults explain. It may have taken effect."""
+
+
+class Refused(Unanswered):
+    """The cluster has not admitted the command's kind or one of its fields. This request has had no effect."""
 
 
 class Programs(LocalCluster):
@@ -100,14 +105,18 @@ class Programs(LocalCluster):
             f"{node} logged {line}"
             for node in self.nodes
             for line in self.log_lines(node)
-            if line.get("level", "error") == "error" and "waits for a copy" not in line.get("reason", "")
+            if line.get("level", "error") == "error" and not self._is_expected(line)
         ]
+
+    def _is_expected(self, error: dict[str, Any]) -> bool:
+        reason = error.get("reason", "")
+        return "waits for a copy" in reason and "differs" not in reason
 
     async def status(self, node: str) -> Status | None:
         await asyncio.sleep(0.1)  # Faster polling would cost five nodes more than their workload does.
         return await super().status(node)
 
-    async def ask(self, node: str, request: object, *, within_s: float) -> Any:
+    async def ask(self, node: str, request: dict[str, Any], *, within_s: float) -> Any:
         """The program's answer. Raises :class:`Unanswered`, or :class:`CheckFailed` for an unexpected error."""
         try:
             async with asyncio.timeout(within_s):
@@ -121,4 +130,6 @@ class Programs(LocalCluster):
             return response["result"]
         if response["error"] in _TRANSIENT:
             raise Unanswered
+        if response["error"] in _NOT_ADMITTED and "uses" in request:
+            raise Refused
         raise CheckFailed(f"{node} answered {request} with {response['error']}: {response['message']}")

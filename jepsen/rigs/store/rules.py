@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from .programs import NODES
 from .runner import Contents
+
+Answers = Sequence[Mapping[str, Any]]
+"""The answer to each change that has taken effect, with its value."""
 
 EACH_AT_LEAST = 10
 """How many operations of each kind, and on each node, a run needs."""
 
 
-def check_state(
-    files: Mapping[str, Contents], applied: Sequence[Mapping[str, int]], migrated_at: set[int]
-) -> Iterator[str]:
-    """``applied`` has the answer to each change that was not rejected. ``migrated_at`` is from the nodes' logs."""
+def check_state(files: Mapping[str, Contents], applied: Answers) -> Iterator[str]:
     first, contents = next(iter(files.items()))
     for node, other in files.items():
         if tables := [table for table in contents if other[table] != contents[table]]:
@@ -25,7 +26,14 @@ def check_state(
     ordered = sorted(applied, key=lambda answer: answer["index"])
     if [answer["count"] for answer in ordered] != list(range(1, len(applied) + 1)):
         yield "the answers do not count the changes one by one"
-    stored = [index for index, _, value in contents["journal"] if value is None]
+    rows = {(index, value, price) for index, _, value, price in contents["journal"] if value is not None}
+    if odd := rows ^ {(answer["index"], answer["value"], answer["price"]) for answer in applied}:
+        yield f"the journal contradicts the answers, first in {sorted(odd)[:2]}"
+
+
+def check_migration(contents: Contents, applied: Answers, migrated_at: set[int]) -> Iterator[str]:
+    """``migrated_at`` is from the nodes' logs."""
+    stored = [index for index, _, value, _ in contents["journal"] if value is None]
     if len(stored) != 1 or set(stored) != migrated_at:
         yield f"the migration ran at {sorted(migrated_at)}, and the file records {stored}"
     elif {(answer["index"] > stored[0], answer["version"]) for answer in applied} != {(False, 1), (True, 2)}:

@@ -7,14 +7,16 @@ import json
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from . import store
+from .careless import CarelessClients, Mistakes
 from .clients import Clients
 from .nemesis import Nemesis
 from .programs import Programs
-from .rules import check_coverage, check_state
+from .releases import Deployment
+from .rules import check_coverage, check_migration, check_state
 from .runner import Outcome, read_tables, running
 
 
@@ -22,34 +24,62 @@ def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelu
     """Every fault ``rounds`` times, and a rolling upgrade. Raises :class:`CheckFailed` if the run cannot finish."""
     programs = Programs(folder, store.__name__, prelude=prelude)
     clients = Clients(programs, seed, "linearizable")
-    counts = asyncio.run(_drive(programs, clients, seed, lambda nemesis: nemesis.plan(rounds), note))
-    files = {node: read_tables(programs.state_folder(node) / store.FILE, store.TABLES) for node in programs.nodes}
-    applied = [answer for _, answer in clients.answers if "rejected" not in answer]
-    migrated_at = {line["index"] for line in programs.events("store_migrated")}
-    history, violations = _check_history(folder, clients, "ok")
-    violations += [*check_state(files, applied, migrated_at), *programs.errors(), *check_coverage(counts)]
-    return Outcome(history, violations, counts)
+    counts = asyncio.run(_drive(programs, clients, seed, lambda nemesis: nemesis.run(nemesis.plan(rounds)), note))
+    return _judge(programs, clients, counts, migrates=True)
+
+
+def run_careless(
+    folder: Path,
+    seed: int,
+    mistakes: Sequence[str],
+    note: Callable[[str], None],
+    libraries: tuple[str, str] = ("", ""),
+    prelude: str = "",
+) -> Outcome:
+    """Each of ``mistakes`` once, among faults. ``libraries`` are the SQLite before and after the mistake "sqlite"."""
+    programs = Deployment(folder, libraries, prelude)
+    clients = CarelessClients(programs, seed)
+
+    async def disturb(nemesis: Nemesis) -> None:
+        await Mistakes(programs, clients, nemesis, seed, note).make(mistakes)
+
+    counts = asyncio.run(_drive(programs, clients, seed, disturb, note))
+    return _judge(programs, clients, counts + Counter(restarts=programs.restarts.total()), "migration" in mistakes)
 
 
 def run_control(folder: Path, seed: int, note: Callable[[str], None]) -> Outcome:
     """Stale reads during a partition. The node that is cut off keeps answering, so the history must be illegal."""
     programs = Programs(folder, store.__name__)
     clients = Clients(programs, seed, "stale")
-    counts = asyncio.run(_drive(programs, clients, seed, lambda nemesis: ["partition"], note))
+    counts = asyncio.run(_drive(programs, clients, seed, lambda nemesis: nemesis.run(["partition"]), note))
     return Outcome(*_check_history(folder, clients, "illegal"), counts)
 
 
 async def _drive(
-    programs: Programs, clients: Clients, seed: int, plan: Callable[[Nemesis], list[str]], note: Callable[[str], None]
+    programs: Programs,
+    clients: Clients,
+    seed: int,
+    disturb: Callable[[Nemesis], Awaitable[None]],
+    note: Callable[[str], None],
 ) -> Counter[str]:
     async with running(programs, seed, lambda: len(clients.answers), note) as (nemesis, group):
         working = group.create_task(clients.run())
-        await nemesis.run(plan(nemesis))
+        await disturb(nemesis)
         await clients.see_version(min(programs.releases.values()))
         clients.ending = True
         await working
         await clients.read_everywhere()
     return nemesis.counts + clients.counts
+
+
+def _judge(programs: Programs, clients: Clients, counts: Counter[str], migrates: bool) -> Outcome:
+    files = {node: read_tables(programs.state_folder(node) / store.FILE, store.TABLES) for node in programs.nodes}
+    history, violations = _check_history(programs.folder, clients, "ok")
+    violations += [*check_state(files, clients.applied()), *programs.errors(), *check_coverage(counts)]
+    if migrates:
+        migrated_at = {line["index"] for line in programs.events("store_migrated")}
+        violations += check_migration(files["n1"], clients.applied(), migrated_at)
+    return Outcome(history, violations, counts)
 
 
 def _check_history(folder: Path, clients: Clients, expected: str) -> tuple[str, list[str]]:

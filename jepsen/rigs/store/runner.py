@@ -9,7 +9,7 @@ import sqlite3
 import tempfile
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,6 +34,9 @@ class Outcome:
 class Workload:
     """The base of a rig's clients. ``pause_s`` is their mean pause, and ``timeout_s`` is the program's own timeout."""
 
+    launch_pauses = 8
+    """How many times longer a client pauses while processes start."""
+
     def __init__(self, programs: Programs, seed: int, *, pause_s: float, timeout_s: float) -> None:
         self.counts: Counter[str] = Counter()
         self.ending = False
@@ -41,7 +44,14 @@ class Workload:
         self._chance = random.Random(f"clients {seed}")
 
     async def _pause(self) -> None:
-        await asyncio.sleep(self._chance.uniform(0, 2 * self._pause_s) * (8 if self._programs.launching else 1))
+        pause_s = self._chance.uniform(0, 2 * self._pause_s)
+        for _ in range(self.launch_pauses):
+            await asyncio.sleep(pause_s)
+            if not self._programs.launching:
+                break
+
+    def _nodes_for(self, request: dict[str, Any]) -> Sequence[str]:
+        return self._programs.nodes
 
     async def _insist(self, node: str, request: dict[str, Any]) -> Any:
         deadline = time.monotonic() + WITHIN_S
@@ -51,7 +61,7 @@ class Workload:
                 self.counts[f"changes on {node}"] += 1
                 return answer
             self.counts["retries"] += 1
-            node = self._chance.choice(self._programs.nodes)
+            node = self._chance.choice(self._nodes_for(request))
             await self._pause()
         raise CheckFailed(f"no node answered {request['id']} within {WITHIN_S:g} s")
 

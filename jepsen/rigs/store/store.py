@@ -1,14 +1,19 @@
-"""The program under test: registers in SQLite, in two releases. It uses only public names."""
+"""The program under test: registers in SQLite, in two versions. It uses only public names.
+
+``releases`` makes further releases by editing copies of this file.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
-from dataclasses import dataclass
 from sqlite3 import Connection
 from typing import Any
 
-from fencepost import ApplyContext, Node, ProposalRejected, SqliteMachine
+import msgspec
+
+from fencepost import ApplyContext, Node, ProposalAbandoned, ProposalRejected, SqliteMachine
 
 from .serving import arguments, serve
 
@@ -18,20 +23,23 @@ SCHEMA = """
 CREATE TABLE registers (key TEXT PRIMARY KEY, value INTEGER);
 CREATE TABLE counter (changes INTEGER);
 INSERT INTO counter VALUES (0);
-CREATE TABLE journal (log_index INTEGER, time_ns INTEGER, value INTEGER);
+CREATE TABLE journal (log_index INTEGER, time_ns INTEGER, value INTEGER, price REAL);
 -- This makes a whole snapshot several chunks long.
 CREATE TABLE ballast (bytes BLOB);
 INSERT INTO ballast VALUES (zeroblob(2500000));
 """
 TABLES = ("registers", "counter", "journal", "ballast")
+PRICE = "round(? / 100.0 * 1.5, 2)"
+"""SQLite 3.43 changed how ``round`` treats about a quarter of these values."""
+UNITS = {"piece": 1}
 
 
-@dataclass
-class Change:
+class Change(msgspec.Struct, tag=True):
     key: str
     value: int
     compares: bool
     expected: int | None
+    unit: str
 
 
 def get(db: Connection, key: str) -> int | None:
@@ -39,23 +47,24 @@ def get(db: Connection, key: str) -> int | None:
     return None if row is None else int(row[1])
 
 
-def apply(db: Connection, context: ApplyContext, command: Change) -> tuple[int, int]:
-    """Returns the counter and the version. It counts first, so that a failed comparison has something to roll back."""
+def apply(db: Connection, context: ApplyContext, command: Change) -> tuple[int, int, float]:
+    """Returns the counter, the version and the price. It counts first, so that a failure has something to roll back."""
     db.execute("UPDATE counter SET changes = changes + 1")
-    db.execute("INSERT INTO journal VALUES (?, ?, ?)", (context.index, context.time_ns, command.value))
+    [(price,)] = db.execute(f"SELECT {PRICE}", (command.value * UNITS[command.unit],))
+    db.execute("INSERT INTO journal VALUES (?, ?, ?, ?)", (context.index, context.time_ns, command.value, price))
     if command.compares and get(db, command.key) != command.expected:
         raise ProposalRejected(f"another value at index {context.index}")
     if context.version == 1:
         db.execute("REPLACE INTO registers (key, value) VALUES (?, ?)", (command.key, command.value))
     else:
         db.execute("REPLACE INTO registers (key, content) VALUES (?, ?)", (command.key, command.value))
-    return db.execute("SELECT changes FROM counter").fetchone()[0], context.version
+    return db.execute("SELECT changes FROM counter").fetchone()[0], context.version, price
 
 
 def migrate(db: Connection, context: ApplyContext) -> None:
     """Rename a column, so that either version's SQL fails on the other's schema, and so does a second migration."""
     db.execute("ALTER TABLE registers RENAME COLUMN value TO content")
-    db.execute("INSERT INTO journal VALUES (?, ?, NULL)", (context.index, context.time_ns))
+    db.execute("INSERT INTO journal VALUES (?, ?, NULL, NULL)", (context.index, context.time_ns))
     # A snapshot may replace this node's file later, but not its log.
     line = json.dumps({"event": "store_migrated", "level": "info", "index": context.index})
     print(line + "\n", end="", flush=True)
@@ -63,6 +72,13 @@ def migrate(db: Connection, context: ApplyContext) -> None:
 
 def digest(db: Connection) -> bytes:
     return repr(db.execute("SELECT * FROM counter, registers ORDER BY key").fetchall()).encode()
+
+
+def audit(db: Connection, index: int) -> str:
+    """A hash of the journal up to ``index``, and of how far the counter is from the journal's length."""
+    rows = db.execute("SELECT * FROM journal WHERE log_index <= ? ORDER BY log_index", (index,)).fetchall()
+    rows += db.execute("SELECT changes - (SELECT count(value) FROM journal) FROM counter")
+    return hashlib.sha256(repr(rows).encode()).hexdigest()
 
 
 def main() -> None:
@@ -75,10 +91,16 @@ def main() -> None:
         if "read" in request:
             key, consistency = request["read"], request["consistency"]
             return await node.read(lambda db: get(db, key), consistency=consistency, timeout_s=TIMEOUT_S)
+        if "audit" in request:
+            return await node.read(lambda db: audit(db, request["audit"]), timeout_s=TIMEOUT_S)
+        command = Change(**request["change"])
         try:
-            applied = await node.propose(Change(**request["change"]), id=request["id"], timeout_s=TIMEOUT_S)
+            applied = await node.propose(command, id=request["id"], timeout_s=TIMEOUT_S)
         except ProposalRejected as error:
             return {"rejected": error.message}
-        return {"index": applied.index, "count": applied.result[0], "version": applied.result[1]}
+        except ProposalAbandoned as error:
+            return {"abandoned": error.message}
+        count, version, price = applied.result
+        return {"index": applied.index, "count": count, "version": version, "price": price}
 
     asyncio.run(serve(node, asked.port, answer))

@@ -4,8 +4,13 @@ import pytest
 
 from fencepost.base.errors import CheckFailed
 from fencepost.jepsen.cluster.network import LocalNetwork
-from fencepost.jepsen.rigs.cluster.preludes import DISK_FORGETS_IDS, DISK_NEVER_INSTALLS
-from fencepost.jepsen.rigs.store.run import run, run_control
+from fencepost.jepsen.rigs.cluster.preludes import (
+    DISK_FORGETS_IDS,
+    DISK_NEVER_INSTALLS,
+    MARKS_ALWAYS_AGREE,
+    NEVER_SCANS,
+)
+from fencepost.jepsen.rigs.store.run import run, run_careless, run_control
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
@@ -26,6 +31,18 @@ def test_stale_reads_are_rejected(tmp_path):
 def test_planted_fault_is_caught(tmp_path, prelude):
     with pytest.raises(CheckFailed, match=r"and later with|ended by itself|no such table"):
         run(tmp_path, seed=1, rounds=2, note=print, prelude=prelude)
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(
+    ("prelude", "mistake", "words"),
+    [(MARKS_ALWAYS_AGREE, "logic", "the same rows|and later with"), (NEVER_SCANS, "unused_row", "the same rows")],
+    ids=["marks", "scans"],
+)
+def test_difference_that_goes_unnoticed_fails_the_run(tmp_path, monkeypatch, prelude, mistake, words):
+    monkeypatch.setattr("fencepost.jepsen.rigs.store.careless.WITHIN_S", 30)
+    with pytest.raises(CheckFailed, match=f"{words}|noticed"):
+        run_careless(tmp_path, seed=1, mistakes=[mistake], note=print, prelude=prelude)
 
 
 @pytest.mark.endure
