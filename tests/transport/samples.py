@@ -68,7 +68,7 @@ MESSAGES: list[Message] = [
     ClockQuery(5),
     NodeReport(b"\x81\xa4node\xa2n1"),
     Stalled("entry 7 cannot be applied", 7, False, True),
-    Ballot(5, 6, 8, {7: 2**64 - 1, 8: 0}, True, True, False, "b", "n2", 4, 9, 2, "KeyError", True, 8, "rows", False),
+    Ballot(5, 6, 8, {7: 2**64 - 1, 8: 0}, 9, True, True, False, "b", "n2", 4, 9, 2, "Error", True, 8, "rows", False),
     Outcomes(5, 6, 8, {7: 2**64 - 1, 8: 0}, "b", True, 9),
     ClockReading(5, 1_700_000_000_000_000_000),
     SnapshotWanted(3, 40),
