@@ -16,6 +16,7 @@ from traceback import format_exception_only
 from typing import Any, TypeVar
 
 from ....base.errors import FencepostError
+from ....raft.core.events import Role
 from ...embedded.cluster import Cluster
 from .rules import CAUSES, History, State
 
@@ -198,15 +199,23 @@ class Fleet(Cluster[Any]):
             calm_s = calm_s if odd else now()
             # A copy is no second vote for the state of its source.
             sound = [name for name in self.names if name not in odd and self._copied_s[name] < calm_s - CONFIRMED_S]
-            if not odd or self.is_majority(name for name in sound if self._is_present(name)):
+            sound = [name for name in sound if not odd or not self._needs_copy(name)]
+            is_even = 2 * sum("logic" in program.TRAITS for program in self.programs.values()) == len(self.names)
+            if not is_even and (not odd or self.is_majority(name for name in sound if self._is_present(name))):
                 majority_s = now()
-            elif not self.is_majority(sound) or now() > majority_s + ABSENT_S:
+            elif is_even or not self.is_majority(sound) or now() > majority_s + ABSENT_S:
                 if now() > self._no_majority_s + 1:
-                    self.note(f"no majority: {sorted(odd)} differ, and {sound} are sound")
+                    self.note(f"no majority: {sorted(odd) or 'two equal halves'} differ, and {sound} are sound")
                 self._no_majority_s = now()
                 self.history.causes.add("no majority")
             if "split" in self.findings and (self.altered or "logic" in self.history.causes):
                 self.history.causes.add("unchecked")
+
+    def _needs_copy(self, name: str) -> bool:
+        """Whether the leader has compacted entries that this node lacks, so that its own state cannot catch up."""
+        rafts = {each: node._started.server.loop.raft for each, node in self.nodes.items()}
+        compacted = [raft.log.previous_index for raft in rafts.values() if raft.role is Role.LEADER]
+        return name in rafts and rafts[name].log.last_index < max(compacted, default=0)
 
     def _is_present(self, name: str) -> bool:
         return self.is_up(name) and name not in self.cut_off

@@ -139,6 +139,8 @@ async def _judge(fleet: Fleet, callers: Callers) -> None:
     with suppress(Violation):  # The rules below name the payment.
         await until("the mails are sent", lambda: all(row.id in history.mails for row in fleet.state_of("n1").journal))
     await until("the nodes agree again", is_settled)
+    if any("PROPOSAL_ABANDONED" in each.answers for each in history.payments):
+        await until("an abandoned command is reported", lambda: "abandoned" in fleet.findings)
     problems = list(false_alarms(history))
     if not history.is_excused:
         for name in fleet.names:
@@ -147,7 +149,5 @@ async def _judge(fleet: Fleet, callers: Callers) -> None:
         problems.append(f"copies go on in a settled cluster: {history.copies - copies}")
     if history.copies and "whole log" in history.causes and not history.causes & {"lost", *DIFFERING}:
         problems.append(f"copies without a cause: {history.copies}")
-    if any("PROPOSAL_ABANDONED" in each.answers for each in history.payments) and "abandoned" not in fleet.findings:
-        problems.append("an abandoned command is not reported")
     if problems:
         raise Violation("\n".join(problems[:5]))
