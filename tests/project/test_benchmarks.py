@@ -168,7 +168,7 @@ def test_sqlite_store_is_compared_with_etcd() -> None:
 
 def test_sqlite_store_is_compared_with_itself() -> None:
     options = "--costs", "--rounds", "1", "--seconds", "0.5", "--callers", "8"
-    assert run("benchmarks.store", *options).count("x without") == 6
+    assert run("benchmarks.store", *options).count("x without") == 8
 
 
 def test_sqlite_store_is_restarted_and_joined() -> None:
