@@ -37,9 +37,9 @@ class LagWatch(LoopObserver):
         if phase is Phase.LAGGING and not is_late:
             applier.condition = Condition()
         elif phase is Phase.READY and is_late:
-            reason = (
-                f"its state machine is over {self._limit_ns / SECOND:g} s behind the log; "
-                "unless it is migrating or catching up, check its apply and its disk"
-            )
+            advice = "unless it is migrating or catching up, check its apply and its disk"
+            if (staging := applier.staging) and staging.staged_index > applier.last_applied and not staging.busy:
+                advice = "it waits for the other nodes' outcomes, so check them and the network"
+            reason = f"its state machine is over {self._limit_ns / SECOND:g} s behind the log; {advice}"
             applier.condition = Condition(Phase.LAGGING, reason)
             _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=reason)
