@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from ...core.entry import Entry, Snapshot
 from ...core.events import SnapshotNotTaken
+from ...core.snapshot import label_at
 from ..budget import Budget
 from ..handle import LoopHandle
 from ..log_reader import LogReader
@@ -69,6 +70,15 @@ class ApplyBacklog:
             raise AssertionError(f"snapshot of {label.last_index} requested, but {applied} is applied")
         self._due, self._due_whole = label, whole
         self._take_due()
+
+    def snapshot_earlier(self) -> None:
+        """Take the requested snapshot at the applied index, if the application's machine cannot go further now."""
+        due, staging, raft, applied = self._due, self._staging, self._raft, self._applier.last_applied
+        if due is None or staging is None or staging.busy or not staging.limit() <= staging.staged_index == applied:
+            return
+        if max(raft.log.window_start - 1, raft.snapshot.last_index if raft.snapshot else 0) <= applied < due.last_index:
+            self._due = label_at(raft, applied)
+            self._take_due()
 
     def when_at_rest(self, callback: Callable[[], None]) -> None:
         """Call back once all machines are at the applied index, so that their state can be captured."""

@@ -90,7 +90,7 @@ def _without_majority(
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
     elif camps:
         # A success prevails over failures, because only a node that has succeeded can give the others its state.
-        camp = max(camps, key=lambda each: (len(each), tally.leader in each))
+        camp = max(camps, key=lambda each: (len(_independent(index, each)), tally.leader in each))
         reference = max(camp.values(), key=lambda each: is_known(each.marks[index]))
         others = {node: each for node, each in tally.ballots.items() if node in tally.awaited and node in voted}
         through = max(index, min(_agreement(tally, index, {"": reference} | others).values()))

@@ -23,13 +23,16 @@ class Docket:
         self.scans: dict[int, Scan] = {}
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
-        log = raft.log
-        tail = log.slice(max(raft.commit_index + 1, log.window_start), log.last_index)
-        unconfirmed = list(_verdicts(tail))
+        unconfirmed = self.unconfirmed()
         self.hints = [each for _, each in unconfirmed if isinstance(each, Settled)]
         """The last records before this node stopped. They say what entries have enqueued, even if they never commit."""
         self._doubts = [(each.index, entry) for entry, each in unconfirmed if isinstance(each, Abandoned)]
         """The entries whose abandonment may have been committed just before this node stopped, each with its record."""
+
+    def unconfirmed(self) -> list[tuple[Entry, Verdict]]:
+        """The verdicts in this node's log that are not known to be committed."""
+        raft, log = self._raft, self._raft.log
+        return list(_verdicts(log.slice(max(raft.commit_index + 1, log.window_start), log.last_index)))
 
     def continue_from(self, index: int, record: MachineRecord) -> None:
         self.read_index = index

@@ -16,7 +16,7 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
-from ..applying.marks import ENQUEUES, Marks, agree, unpack
+from ..applying.marks import ENQUEUES, Marks, agree, pack, unpack
 from ..hosts.staging import Staging
 from .decide import subject_of
 from .docket import Docket
@@ -171,6 +171,19 @@ class Witness(LoopObserver):
             self._learn()
             self._check()
             self._staging.wake()
+
+    def settle_alone(self) -> None:
+        """Take this leader's own outcomes for the cluster's, unless its log says otherwise."""
+        reached, verdicts = self._staging.reached_index, [each for _, each in self._docket.unconfirmed()]
+        if any(isinstance(each, Abandoned) and each.index <= reached for each in verdicts):
+            return
+        for each in verdicts:
+            if isinstance(each, Settled):
+                self._learn(each)
+        if self._unsettled:
+            self._learn(Settled(reached, reached, pack(reached, {}), self._program.build, firm=False))
+        self._check()
+        self._staging.wake()
 
     def _learn(self, record: Settled | None = None) -> None:
         if record is not None and record.through > self._settled:

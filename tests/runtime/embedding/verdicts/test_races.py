@@ -150,3 +150,23 @@ async def test_a_node_that_has_used_up_its_copies_heals_after_a_rollback_while_a
         await fleet.deploy(fleet.release(corrected), "n3")
         await fleet.copied("n3", COPIES_MAX + 1)
         assert await fleet.stocks() == {"tea": COPIES_MAX + 2}
+
+
+@pytest.mark.parametrize("command", ["tea", "Tea"])
+@pytest.mark.parametrize("lost", ["n1", "n2"])
+@simulated
+async def test_a_voter_that_needs_a_snapshot_gets_one_although_the_last_entries_lack_its_vote(lost, command):
+    async with Stores(faulty, faulty, faulty, retained_entries=0) as fleet:
+        node = await begin(fleet)
+        await fleet.stop("n3")
+        await node.propose("tea")
+        await asyncio.gather(*(each.snapshot() for each in fleet.nodes.values()))
+        fleet.delay(lost, 0.2)
+        proposing = asyncio.ensure_future(node.propose(command, id="a", timeout_s=0.05))
+        await asyncio.gather(proposing, return_exceptions=True)
+        await fleet.stop(lost, hand_over=False)
+        await fleet.start("n3")
+        assert (await fleet.nodes["n3"].propose("tea", id="b")).result == 3 + (command == "tea")
+        await fleet.start()
+        await fleet.stocks()
+        assert set(await fleet.findings()) <= {"abandoned"}
