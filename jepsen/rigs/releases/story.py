@@ -40,6 +40,7 @@ class Story:
         self._fleet, self._callers, self._chance, self._causes = fleet, callers, fleet.chance, fleet.history.causes
         self._is_harmless, self._stops = is_harmless, stops
         self.release = fleet.traits["n1"]
+        self._alterations: dict[str, str] = {}
 
     async def act(self) -> None:
         """Up to one release, two mishaps and two faults, all at the same time."""
@@ -142,6 +143,8 @@ class Story:
 
     async def _alter(self) -> None:
         name, statement = self._victim(), self._chance.choice(ALTERATIONS)
+        if self._alterations.setdefault(statement, name) != name:
+            return  # Two nodes that are wrong in the same way could be a majority, and nothing can tell that.
         if self._chance.random() < 0.5:
             self._execute(name, statement)
         else:
