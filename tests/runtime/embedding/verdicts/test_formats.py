@@ -1,0 +1,40 @@
+"""The log and the machines' files store these bytes from feature level 7 on, so they must never change."""
+
+from __future__ import annotations
+
+import pytest
+
+from fencepost.outbox.state.codec import Enqueued
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.node.apply import verdicts
+from fencepost.raft.node.apply.cluster import decode_change, encode_change
+from fencepost.runtime.embedding.applying.marks import NOT_EXECUTED, mark_of, mark_of_scan, pack, unpack
+
+RECORDS = {
+    '{"type":"admitted","version":2,"features":[4,9],"library":"3.40.1","rules":1,"votes":true}': verdicts.Admitted(
+        2, (4, 9), "3.40.1", 1, True
+    ),
+    '{"type":"settled","after":5,"through":7,"marks":"gQIB","build":"b","firm":true}': verdicts.Settled(
+        5, 7, pack(5, {6: 0, 7: 1}), "b", True
+    ),
+    '{"type":"abandoned","index":6,"error":"E: e","version":2,"build":"b"}': verdicts.Abandoned(6, "E: e", 2, "b"),
+    '{"type":"split","what":"w"}': verdicts.Split("w"),
+    '{"type":"keep","node":"n1"}': verdicts.Keep("n1"),
+    '{"type":"dismiss","through":6}': verdicts.Dismiss(6),
+    '{"type":"allow-version","version":2}': verdicts.AllowVersion(2),
+    '{"type":"scan","table":"t","after":"AQ=="}': verdicts.Scan("t", b"\x01"),
+    '{"type":"scanned","firm":true}': verdicts.Scanned(True),
+}
+
+
+@pytest.mark.parametrize(("text", "record"), RECORDS.items(), ids=[type(each).__name__ for each in RECORDS.values()])
+def test_records(text, record):
+    assert encode_change(record) == text.encode()
+    assert decode_change(Entry(9, 1, EntryKind.CLUSTER, 0, text.encode())) == record
+
+
+def test_marks():
+    assert unpack(5, b"\x81\x02\x01") == {7: 1}
+    assert (NOT_EXECUTED, mark_of(False, 7, b"r", ()), mark_of_scan(2**40 + 5)) == (1 << 32, 2 << 32, 5 << 32)
+    assert mark_of(True, 7, b"r", ()) == 0xA_6C09FF9C
+    assert mark_of(True, 7, b"", [Enqueued(6, 0, 1, 0, "a")]) == 0x862575D00000003
