@@ -1,6 +1,7 @@
 """The HTTP API of a single node."""
 
 import asyncio
+import dataclasses
 import gc
 import gzip
 import json
@@ -82,7 +83,8 @@ async def test_repeat_of_a_waiting_request_shares_its_answer_or_gets_409(http, m
 
 
 async def test_the_findings_for_the_page_do_not_refer_to_the_status(http, monkeypatch):
-    monkeypatch.setattr(http.node.health, "_stalled", lambda: {"n2": "it cannot apply entry 7"})
+    facts, stalled = http.node.health._facts, {"n2": "it cannot apply entry 7"}
+    monkeypatch.setattr(http.node.health, "_facts", lambda: dataclasses.replace(facts(), stalled_nodes=stalled))
     [found] = [each for each in (await http.get("/v1/cluster")).json()["findings"] if each["cause"] == "node-stalled"]
     assert found["remedy"].startswith("if it is catching up, wait; otherwise read its log")
 
