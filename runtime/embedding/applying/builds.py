@@ -53,6 +53,8 @@ class _Build:
             yield from self._class(type(machine), "apply", "migrate")
         for step in (apply, *getattr(machine, "_steps", ())):
             yield from [step] if isinstance(step, str) else self._callable(step)
+        if (on_connect := getattr(machine, "_on_connect", None)) is not None:
+            yield from self._callable(on_connect)
 
     def versions(self, machine: Any) -> Iterator[object]:
         yield sys.version_info[:2]

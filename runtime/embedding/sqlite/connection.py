@@ -15,9 +15,10 @@ from typing import Any, NoReturn
 
 from ....base.errors import StorageError
 from .failures import code_of, is_local, storage_failure
+from .preparing import OnConnect, prepare
+from .statements import OWN_PREFIX as OWN_PREFIX
 from .statements import OWN_TRANSACTIONS, checked_verb, inserted_table, refused, split
 
-OWN_PREFIX = "_fencepost"
 ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
 """How the names of the triggers begin that hash written rows."""
 LOCK_WAIT_S = 5.0
@@ -35,9 +36,12 @@ _new_cursor = sqlite3.Connection.cursor
 def _fetching(fetch: Callable[..., Any]) -> Any:
     def guarded(self: Cursor, *arguments: Any, **named: Any) -> Any:
         try:
-            return fetch(self, *arguments, **named)
+            rows = fetch(self, *arguments, **named)
         except (sqlite3.Error, MemoryError) as error:
             self.connection.fail(error, self.sql)
+        if (fault := self.connection.fault) is not None:
+            raise fault
+        return rows
 
     return guarded
 
@@ -80,7 +84,7 @@ class Cursor(sqlite3.Cursor):
 class Connection(sqlite3.Connection):
     """Raises NotSupportedError for what is not allowed, and DataError for values that a statement cannot take."""
 
-    def __init__(self, path: Path, mode: str) -> None:
+    def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
         super().__init__(
             f"{path.as_uri()}?mode={mode}", timeout=LOCK_WAIT_S, isolation_level=None, check_same_thread=False, uri=True
         )
@@ -89,6 +93,8 @@ class Connection(sqlite3.Connection):
         self.failure: StorageError | None = None
         self.refusal: Exception | None = None
         """Why a callback has failed the running statement. SQLite does not pass its message on."""
+        self.fault: Exception | None = None
+        """Why the whole loan has failed, even if the application catches the error."""
         self.numbers = count()
         self._own_cursor = _new_cursor(self)
         self.own = self._own_cursor.execute
@@ -97,6 +103,12 @@ class Connection(sqlite3.Connection):
         self._checked_characters = 0
         self._cursors: set[weakref.ref[Cursor]] = set()
         super().set_authorizer(self._authorize)
+        if on_connect is not None:
+            try:
+                prepare(self, on_connect)
+            except BaseException:
+                Connection.dispose(self)
+                raise
 
     def take_back(self) -> None:
         """End the loan. A cursor with unread rows would block a commit, or show its old state to the next view."""
@@ -106,6 +118,7 @@ class Connection(sqlite3.Connection):
                 if (cursor := reference()) is not None:
                     cursor.close()
             self._cursors.clear()
+        self.refusal = self.fault = None
 
     def dispose(self) -> None:
         self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
@@ -140,6 +153,8 @@ class Connection(sqlite3.Connection):
         finally:
             if not has_ended:  # The cursor still holds its statement.
                 self._cursors.add(weakref.ref(cursor, self._cursors.discard))
+        if self.fault is not None:
+            raise self.fault
         return cursor
 
     def _check(self, sql: str) -> str:
@@ -157,7 +172,7 @@ class Connection(sqlite3.Connection):
     def fail(self, error: Exception, sql: str) -> NoReturn:
         """Raise what the application should see in place of ``error``."""
         refusal, self.refusal = self.refusal, None
-        if refusal is not None:
+        if (refusal := self.fault or refusal) is not None:
             raise refusal from None
         if is_local(error):
             raise self._local_failure(error) from error
@@ -220,5 +235,5 @@ _forbid("blobopen backup serialize deserialize", "use SQL statements")
 _forbid(
     "text_factory create_function create_aggregate create_window_function create_collation set_authorizer setlimit "
     "set_progress_handler setconfig enable_load_extension load_extension",
-    "it would change the connection for later commands, until a restart",
+    "it would change the connection for later commands, until a restart; add functions in on_connect",
 )

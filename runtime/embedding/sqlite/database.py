@@ -12,6 +12,7 @@ from pathlib import Path
 from ....base.fsync import fdatasync
 from .connection import LOCK_WAIT_S, Connection
 from .failures import damaged, in_use, storage_errors
+from .preparing import OnConnect
 from .scan import Scanner
 from .writer import Writer
 
@@ -24,8 +25,8 @@ _WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
 
 
 class Database:
-    def __init__(self, path: Path, *, compare: bool = False) -> None:
-        self._path = path
+    def __init__(self, path: Path, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
+        self._path, self._on_connect = path, on_connect
         self._idle: list[Connection] = []
         self._view_ended = threading.Event()
         self._copies = 0
@@ -35,7 +36,7 @@ class Database:
             # therefore outlives the connections.
             self._file = os.open(path, os.O_RDONLY)
             stack.callback(os.close, self._file)
-            self.writer = Writer(path, "rw", compare=compare)
+            self.writer = Writer(path, "rw", compare=compare, on_connect=on_connect)
             stack.callback(self.writer.dispose)
             self.scanner = Scanner(self.writer)
             self.writer.own("PRAGMA journal_mode = WAL").fetchall()
@@ -62,7 +63,7 @@ class Database:
             try:
                 db = self._idle.pop()
             except IndexError:
-                db = Connection(self._path, "ro")
+                db = Connection(self._path, "ro", on_connect=self._on_connect)
             try:
                 # A statement with an unread row holds the state, with fewer calls than a transaction takes.
                 holder = db.own("SELECT 1 FROM sqlite_master LIMIT 1")
@@ -126,7 +127,7 @@ class Database:
             pages, page_bytes = db.execute("SELECT * FROM pragma_page_count, pragma_page_size").fetchone()
             with storage_errors("copying", self._path):
                 # The writer cannot make a checkpoint if it is in a batch.
-                helper = Writer(self._path, "rw")
+                helper = Writer(self._path, "rw", on_connect=self._on_connect)
                 try:
                     [(is_held, frames, copied)] = helper.own("PRAGMA main.wal_checkpoint(PASSIVE)")
                 finally:

@@ -6,11 +6,13 @@ import sqlite3
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from ....base.units import SECOND
-from .connection import Connection
 from .statements import refused
+
+if TYPE_CHECKING:
+    from .connection import Connection
 
 _REFUSED = {
     "random randomblob": "choose the value before you propose, and put it in the command",
@@ -25,6 +27,7 @@ _TIME_VALUES = {
     "timediff": slice(0, 2),
 }
 """Which arguments of a function are times. Modifiers follow them."""
+REPLACED = frozenset({*" ".join(_REFUSED).split(), *_CURRENT, *_TIME_VALUES})
 
 
 class Functions:

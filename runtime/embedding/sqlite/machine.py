@@ -45,10 +45,11 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     A command is rolled back alone, and ``propose`` raises :class:`ProposalRejected`, if ``apply`` raises that error,
     violates a constraint, gives SQLite a value that it cannot take, or uses what cannot be replicated, such as
-    ``COMMIT``, ``random()`` or ``'now'``. ``CURRENT_TIMESTAMP`` is the entry's time. Any other exception
+    ``COMMIT`` or ``random()``. ``'now'`` and ``CURRENT_TIMESTAMP`` are the entry's time. Any other exception
     abandons the command: it is rolled back too, and ``propose`` raises :class:`ProposalAbandoned`.
 
     With ``compare``, the nodes compare the rows that each command writes, and all rows in the background.
+    ``on_connect(db)`` adds deterministic functions, aggregates, collations and extensions to each connection.
     """
 
     _database: Database
@@ -68,6 +69,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         migrations: Sequence[str | Callable[[sqlite3.Connection, ApplyContext], object]] = (),
         digest: Callable[[sqlite3.Connection], bytes] | None = None,
         compare: bool = True,
+        on_connect: Callable[[sqlite3.Connection], object] | None = None,
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
         if os.fspath(path) in ("", ":memory:"):
@@ -79,12 +81,15 @@ class SqliteMachine(DiskStateMachine[C, R]):
         self._steps = (schema, *migrations)
         self._digest = digest
         self._compares = compare
+        self._on_connect = on_connect
         self._opened = ExitStack()
         self._kept_from = 0
         self.machine_version = len(self._steps)
         _check_function("apply", apply, "db", "context", "command")
         if digest is not None:
             _check_function("digest", digest, "db")
+        if on_connect is not None:
+            _check_function("on_connect", on_connect, "db")
         for version, step in enumerate(self._steps, 1):
             if isinstance(step, str):
                 _check_script(_name_of(version), step)
@@ -103,7 +108,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 if not bookmarks:  # Until the first command, the schema may still be edited.
                     self._create(draft)
                     files.replace(path, draft)
-            self._database, self._kept_from = Database(path, compare=self._compares), 0
+            self._database, self._kept_from = Database(path, compare=self._compares, on_connect=self._on_connect), 0
             stack.callback(lambda: self._database.close())
             files.sync_directory(path.parent)
             self._opened = stack.pop_all()
@@ -112,7 +117,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _inspect(self, path: Path) -> list[bytes]:
         """Read a file's bookmarks and check that this program could have made it, without changing it."""
         files.check_header(path)
-        db = Connection(path, "ro")
+        db = Connection(path, "ro", on_connect=self._on_connect)
         try:
             bookmarks = [row[0] for row in db.own("SELECT bookmark FROM _fencepost_bookmarks ORDER BY log_index")]
             versions = db.own(_VERSIONS).fetchall() if bookmarks else []
@@ -132,7 +137,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def _create(self, draft: Path) -> None:
         files.write(draft, ())
-        with closing(Database(draft)) as database:
+        with closing(Database(draft, on_connect=self._on_connect)) as database:
             database.writer.begin()
             for statement in _CREATE:
                 database.writer.own(statement)
@@ -147,7 +152,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def apply(self, context: ApplyContext, command: C) -> R:
         try:
-            return self._database.writer.lend(context.time_ns, self._annotated_apply, context, command)
+            return self._database.writer.lend(context, self._annotated_apply, context, command)
         except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError) as error:
             raise ProposalRejected(str(error)) from error
 
@@ -158,9 +163,9 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _take_step(self, db: Writer, context: ApplyContext) -> None:
         step = self._steps[context.version - 1]
         if isinstance(step, str):
-            db.lend(context.time_ns, Writer.executescript, step)
+            db.lend(context, Writer.executescript, step)
         else:
-            db.lend(context.time_ns, step, context)
+            db.lend(context, step, context)
         with storage_errors("writing", self._path):
             db.own(_ADD_VERSION, (context.version, self._fingerprint(context.version)))
 
@@ -205,13 +210,16 @@ class SqliteMachine(DiskStateMachine[C, R]):
             files.write(draft, chunks)
             with storage_errors("replacing", self._path):
                 self._inspect(draft)
-                with closing(Database(draft)) as database:
+                with closing(Database(draft, on_connect=self._on_connect)) as database:
                     _commit(database.writer, index, bookmark, delete_below=2**63 - 1)
                     database.empty_wal()
                 self._database.empty_wal()
                 self._database.close()
                 files.replace(self._path, draft)
-                self._database, self._kept_from = Database(self._path, compare=self._compares), 0
+                self._database, self._kept_from = (
+                    Database(self._path, compare=self._compares, on_connect=self._on_connect),
+                    0,
+                )
                 files.sync_directory(self._path.parent)
 
     def close(self) -> None:

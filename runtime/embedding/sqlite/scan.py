@@ -145,9 +145,11 @@ class _Rows:
         for number, ((column, part), (is_text, _)) in enumerate(zip(self._key, position.key, strict=False), 1):
             operator = "=" if number < len(position.key) else "<" if part.descends else ">"
             value = "(? || '')" if is_text else "?"
-            terms.append(f"{column} {operator} {value} COLLATE {part.collation}")
+            terms.append(f"{column} {operator} {value} COLLATE {quoted(part.collation)}")
         open_parts = self._key[max(len(position.key) - 1, 0) :]
-        order = ", ".join(f"{column} COLLATE {part.collation}{' DESC' * part.descends}" for column, part in open_parts)
+        order = ", ".join(
+            f"{column} COLLATE {quoted(part.collation)}{' DESC' * part.descends}" for column, part in open_parts
+        )
         query = f"SELECT {what} FROM {self._source} WHERE {_joined(terms, 'AND')} {order and 'ORDER BY'} {order}"
         parameters = (*(value for _, value in position.key), limit, position.skip)
         return self._db.own(around.format(f"{query} LIMIT ? OFFSET ?") + INTERNAL, parameters).fetchall()

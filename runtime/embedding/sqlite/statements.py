@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 
+OWN_PREFIX = "_fencepost"
 OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a command back"
 
 _TOKEN = re.compile(

@@ -55,7 +55,7 @@ def describe(db: Connection, name: str) -> Table:
     for _, index, _, origin, _ in db.own(f"PRAGMA main.index_list({quoted(name)})").fetchall():
         parts = db.own(f"PRAGMA main.index_xinfo({quoted(index)})").fetchall() if origin == "pk" else []
         if parts and parts[-1][1] != -1:  # The index of a table with rowids ends with column -1.
-            key = (KeyPart(part[2], part[4].upper(), bool(part[3])) for part in parts if part[5])
+            key = (KeyPart(part[2], part[4].encode().upper().decode(), bool(part[3])) for part in parts if part[5])
             return Table(name, stored, tuple(key), index)
     computes = any(column[6] for column in columns)
     taken = {column[1].lower() for column in columns}

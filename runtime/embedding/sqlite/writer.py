@@ -8,9 +8,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
+from ..protocols import ApplyContext
 from .connection import OWN_PREFIX, ROW_TRIGGERS, ROW_VERBS, Connection, Cursor, Run
 from .failures import storage_failure
 from .functions import Functions
+from .preparing import OnConnect
 from .statements import checked_verb, has_word, refused
 from .written import Written
 
@@ -53,13 +55,12 @@ _UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_mast
 
 
 class Writer(Connection):
-    def __init__(self, path: Path, mode: str, *, compare: bool = False) -> None:
-        super().__init__(path, mode)
+    def __init__(self, path: Path, mode: str, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
+        super().__init__(path, mode, on_connect=on_connect)
         self._functions = Functions(self)
         self._changes_schema = False
         self._children: dict[str, str] = {}
         self._altered: str | None = None
-        self._fault: Exception | None = None
         self._compares = compare
         self.written = Written(self)
         try:
@@ -84,25 +85,26 @@ class Writer(Connection):
         if not self.in_transaction:
             self._control("BEGIN IMMEDIATE")
 
-    def lend(self, time_ns: int, function: Callable[..., T], *arguments: Any) -> T:
+    def lend(self, context: ApplyContext, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function(self, *arguments)`` in the batch, and undo its changes if it raises."""
         written = self.written
-        written.total, self.refusal = 0, None
+        written.total, self.refusal, self.fault = 0, None, None
         if not self.in_transaction:
             self.begin()
         self._control("SAVEPOINT command")
-        self._functions.time_ns, self.is_lent = time_ns, True
+        self._functions.time_ns, self.is_lent = context.time_ns, True
         try:
             try:
                 result = function(self, *arguments)
             finally:
+                fault = self.fault
                 self.take_back()
-                if self._fault is not None:  # The application may have caught it.
-                    raise self._fault
+                if fault is not None:  # The application may have caught it.
+                    raise fault
             if written.is_behind and self.failure is None:
                 self._catch_up()
         except BaseException:
-            written.total, written.is_behind, self._fault = 0, False, None
+            written.total, written.is_behind = 0, False
             self._control("ROLLBACK TO command")
             raise
         finally:
@@ -128,8 +130,8 @@ class Writer(Connection):
 
     def fail(self, error: Exception, sql: str) -> NoReturn:
         if (fault := _FAULTS.get(getattr(error, "sqlite_errorcode", 0))) and self.in_transaction:
-            self._fault = sqlite3.DatabaseError(fault)
-            raise self._fault from error
+            self.fault = sqlite3.DatabaseError(fault)
+            raise self.fault from error
         super().fail(error, sql)
 
     def _control(self, sql: str) -> None:
