@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -30,17 +30,27 @@ _STANDARD = sys.stdlib_module_names
 def build_of(machine: Any, results: Codec[Any]) -> str:
     """16 hex digits for the machine's code, migrations, version and library, its result type, and Python's version."""
     build = _Build()
-    for parts in (build.machine(machine), build.versions(machine), build.results(results)):
+    return _hash_of(build.machine(machine), build.versions(machine), build.results(results))
+
+
+def build_of_function(function: Callable[..., object]) -> str:
+    """The same for one function's code and Python's version."""
+    build = _Build()
+    return _hash_of(build._callable(function), build.versions(None))
+
+
+def _hash_of(*groups: Iterator[object]) -> str:
+    hasher = blake2b(digest_size=8)
+    for parts in groups:
         # The application's objects may raise anything when they are inspected, and do so on every node.
         with suppress(Exception):
             for part in parts:
-                build.hash.update(msgspec.msgpack.encode(part if isinstance(part, bytes) else ascii(part)))
-    return build.hash.hexdigest()
+                hasher.update(msgspec.msgpack.encode(part if isinstance(part, bytes) else ascii(part)))
+    return hasher.hexdigest()
 
 
 class _Build:
     def __init__(self) -> None:
-        self.hash = blake2b(digest_size=8)
         self._seen: dict[int, object] = {}
         """Holds each visited object, so that its ``id`` is not reused."""
         self._records: dict[object, int] = {}

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from ....base.errors import StorageError
 from ....raft.core.entry import Entry, EntryKind, Snapshot
 from ....raft.node.apply.staging import OnCaptured
 from ....raft.node.loop import RaftLoop
@@ -86,6 +87,10 @@ class MachineHost(Protocol):
     @property
     def snapshot_bytes(self) -> int:
         """The size of an ordinary snapshot, which paces them."""
+
+    @property
+    def damage(self) -> StorageError | None:
+        """Why the machine's files cannot be used. Until a copy is installed, a batch then applies nothing."""
 
     @property
     def adopted_is_whole(self) -> bool:

@@ -87,7 +87,8 @@ class Staging(LoopObserver):
         elif self._lack or self._given_way:
             waits = "this node waits for a copy from a leader that has it"
             condition = Condition(Phase.MISSING, self._given_way or f"{self._lack}; {waits}")
-            wanted = max(self._wanted, loop.applier.last_applied, 1) if self._lack or self._wanted else 0
+            applies_to = self.reached_index if self._lack else loop.applier.last_applied
+            wanted = max(self._wanted, applies_to, 1) if self._lack or self._wanted else 0
         elif failure is not None and not (failure.error and self._referee.survives(failure)):
             condition = Condition(Phase.STALLED, str(failure))
         else:
@@ -165,7 +166,16 @@ class Staging(LoopObserver):
             self._replaced(f"the state of {self.applier.name} cannot be rebuilt: {batch.failure}")
         elif self.staged_index == self.reached_index:
             self._replaced("")
+        self._look_at_damage()
         self.wake()
+
+    def before_turn_ends(self, now: int) -> None:
+        self._look_at_damage()
+
+    def _look_at_damage(self) -> None:
+        """Queries and copies meet damage on their own threads. What is staged by then may still be applied."""
+        if self.host.damage is not None and not self.busy and not self._lack:
+            self._replaced("")
 
     def _take(self, entries: list[Entry], orders: Orders, batch: Batch) -> None:
         first, self.reached_index = self.reached_index + 1, batch.last_index
@@ -295,8 +305,10 @@ class Staging(LoopObserver):
         return self.host.rewind(snapshot, rewound)
 
     def _replaced(self, lack: str) -> None:
+        if (damage := self.host.damage) is not None:
+            lack = damage.message
         if lack and self._loop.is_sole_voter():
             remedy = "put the machine's current files back, or restore a backup"
-            return self._loop.fail(StateMismatch(f"{lack}, and no other voter has it", next_step=remedy))
+            return self._loop.fail(damage or StateMismatch(f"{lack}, and no other voter has it", next_step=remedy))
         self._loading, self._lack, self.staged_index = "", lack, self.reached_index
         return self._show()

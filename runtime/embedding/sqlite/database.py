@@ -1,31 +1,40 @@
-"""An open database: its writer, its readers and its write-ahead log (WAL)."""
+"""An open database: its writer, its readers, its write-ahead log (WAL) and its checksums."""
 
 from __future__ import annotations
 
 import os
+import sqlite3
+import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from ....base.errors import StorageError
 from ....base.fsync import fdatasync
+from ..applying.builds import build_of_function
+from ..hosts.disk.bookmarks import StateDamaged
+from . import files
+from .checks import check_structure, rebuild_computed_indexes
 from .connection import LOCK_WAIT_S, Connection
 from .failures import damaged, in_use, storage_errors
 from .preparing import OnConnect
 from .scan import Scanner
+from .sums import CHUNK_BYTES, FRAME_HEADER_BYTES, WAL_HEADER_BYTES, PageSums
 from .writer import Writer
 
 WAL_BYTES = 16 << 20
 """A WAL of this size is copied into the database, and then used again from its start."""
 READER_WAIT_S = 0.1
 """How long writes then wait for older views to end, for each ``WAL_BYTES`` that the WAL has."""
-CHUNK_BYTES = 1 << 20
-_WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
+SCRUB_BYTES = 8 << 20
+"""How much of the file is verified when it is opened, and with each slice of a scan."""
 
 
 class Database:
     def __init__(self, path: Path, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
+        """Raises :class:`StateDamaged`. A file without checksums is first checked as a whole."""
         self._path, self._on_connect = path, on_connect
         self._idle: list[Connection] = []
         self._view_ended = threading.Event()
@@ -44,7 +53,47 @@ class Database:
             self.writer.own("PRAGMA schema_version").fetchall()  # The first read creates the WAL.
             self._wal = os.open(f"{path}-wal", os.O_RDWR)
             stack.callback(os.close, self._wal)
+            [(page_bytes,)] = self.writer.own("PRAGMA page_size").fetchall()
+            self._sums = PageSums(path, self._file, self._wal, page_bytes)
+            self._check()
+            stack.callback(self._last_checkpoint)
             self._opened = stack.pop_all()
+
+    def _check(self) -> None:
+        sums, mark = self._sums, files.mark_of(self._path)
+        is_trusted = sums.indexed_by is not None and not mark.exists()
+        self._checkpoint("PASSIVE")
+        if not is_trusted:
+            self._check_structure()
+        self._scrub_at = sums.scrub(0, SCRUB_BYTES if is_trusted else sys.maxsize)
+        mark.unlink(missing_ok=True)
+        hook = "" if self._on_connect is None else f" {build_of_function(self._on_connect)}"
+        if sums.indexed_by != (indexed_by := sqlite3.sqlite_version + hook):
+            if sums.indexed_by:  # After a crash in between, the keys are those of neither.
+                sums.store("")
+            rebuild_computed_indexes(self.writer)
+            self._checkpoint("TRUNCATE")
+            sums.store(indexed_by)
+
+    def _check_structure(self) -> None:
+        db = Connection(self._path, "ro", on_connect=self._on_connect)  # Others may have the pages in their caches.
+        try:
+            check_structure(db)
+        finally:
+            db.dispose()
+
+    def scrub(self, *, begins: bool) -> None:
+        """Verify the next part of the file. Once all are verified, nothing is done until another pass ``begins``."""
+        if begins or self._scrub_at:
+            if not self._sums.fit():
+                self._check_structure()
+            self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
+
+    def _last_checkpoint(self) -> None:
+        """SQLite would make it when the last connection closes, and the checksums would then be discarded."""
+        with suppress(sqlite3.Error, StorageError, OSError):
+            sqlite3.Connection.rollback(self.writer)
+            self._checkpoint("PASSIVE")
 
     def close(self) -> None:
         with self._opened:
@@ -75,10 +124,13 @@ class Database:
             yield db
         finally:
             db.take_back()
+            failure, db.failure = db.failure, None
             holder.fetchall()
             self._idle.append(db)
             if not self._view_ended.is_set():
                 self._view_ended.set()
+        if isinstance(failure, StateDamaged):  # The query may have caught it.
+            raise failure
 
     # -- checkpoints --------------------------------------------------------------------------------
 
@@ -105,12 +157,19 @@ class Database:
         if self._checkpoint("TRUNCATE", LOCK_WAIT_S)[0]:
             raise in_use(self._path)
 
-    def _checkpoint(self, mode: str, wait_s: float = 0) -> list[int]:
+    def _checkpoint(self, mode: str, wait_s: float = 0, through: Connection | None = None) -> list[int]:
         """Returns whether it was held up, the frames in the WAL, and how many of them the main file has."""
-        own = self.writer.own
+        own = (through or self.writer).own
+        if not self._sums.fit():  # Another program has made a checkpoint, or the file is damaged.
+            self._check_structure()
         own(f"PRAGMA busy_timeout = {wait_s * 1000:.0f}").fetchall()
         try:
-            return list(own(f"PRAGMA main.wal_checkpoint({mode})").fetchall()[0])
+            # The frames must stay until the checksums have been taken from them.
+            [result] = own(f"PRAGMA main.wal_checkpoint({'RESTART' if mode == 'TRUNCATE' else mode})").fetchall()
+            self._sums.follow(*result[1:])
+            if mode == "TRUNCATE" and not result[0]:
+                [result] = own("PRAGMA main.wal_checkpoint(TRUNCATE)").fetchall()
+            return list(result)
         finally:
             own(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1000:.0f}").fetchall()
 
@@ -121,7 +180,8 @@ class Database:
         """Give the bytes of a database file with the committed state, read straight from the live files.
 
         While a view is open, no later commit reaches the main file, and the frames that the main file lacks stay in
-        the WAL. So the view's state is the main file with those frames laid over it.
+        the WAL. So the view's state is the main file with those frames laid over it. Reading a page without
+        its checksum raises :class:`StateDamaged`.
         """
         with self.view() as db:
             pages, page_bytes = db.execute("SELECT * FROM pragma_page_count, pragma_page_size").fetchone()
@@ -129,25 +189,28 @@ class Database:
                 # The writer cannot make a checkpoint if it is in a batch.
                 helper = Writer(self._path, "rw", on_connect=self._on_connect)
                 try:
-                    [(is_held, frames, copied)] = helper.own("PRAGMA main.wal_checkpoint(PASSIVE)")
+                    is_held, frames, copied = self._checkpoint("PASSIVE", through=helper)
                 finally:
                     helper.dispose()
             if is_held:
                 raise in_use(self._path)
             self._copies += 1
             try:
-                yield self._chunks(pages * page_bytes, page_bytes, range(copied, frames))
+                yield self._chunks(pages * page_bytes, page_bytes, range(copied, frames), self._sums.verifier())
             finally:
                 self._copies -= 1
 
-    def _chunks(self, size: int, page_bytes: int, frames: range) -> Iterator[bytes]:
+    def _chunks(
+        self, size: int, page_bytes: int, frames: range, verify: Callable[[int, bytes], None]
+    ) -> Iterator[bytes]:
         in_wal = {}
         for frame in frames:  # A frame starts with the number of its page, counted from 1.
-            at = _WAL_HEADER_BYTES + frame * (_FRAME_HEADER_BYTES + page_bytes)
-            in_wal[(int.from_bytes(os.pread(self._wal, 4, at)) - 1) * page_bytes] = at + _FRAME_HEADER_BYTES
+            at = WAL_HEADER_BYTES + frame * (FRAME_HEADER_BYTES + page_bytes)
+            in_wal[(int.from_bytes(os.pread(self._wal, 4, at)) - 1) * page_bytes] = at + FRAME_HEADER_BYTES
         for start in range(0, size, CHUNK_BYTES):
             length = min(CHUNK_BYTES, size - start)
             chunk = os.pread(self._file, length, start)
+            verify(start, chunk)
             if in_wal:
                 patched = bytearray(chunk.ljust(length, b"\0"))
                 for offset in range(0, length, page_bytes):

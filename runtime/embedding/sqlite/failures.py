@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ....base.errors import StorageCorrupt, StorageError, StorageFull
 from ....storage.failures import disk_failure
-from ..hosts.disk.bookmarks import MOVE_AWAY
+from ..hosts.disk.bookmarks import MOVE_AWAY, StateDamaged
 
 _CAUSED_BY_STATEMENT = {
     sqlite3.SQLITE_ERROR,
@@ -31,8 +31,9 @@ def is_local(error: BaseException) -> bool:
     return isinstance(error, MemoryError) or code_of(error) not in _CAUSED_BY_STATEMENT
 
 
-def damaged(path: Path, what: object) -> StorageCorrupt:
-    return StorageCorrupt(f"{path} is damaged: {what}", next_step=MOVE_AWAY)
+def damaged(path: Path, what: object) -> StateDamaged:
+    remedy = f"restore a backup, unless another voter has the state. If you edited the file, delete {path}-sums"
+    return StateDamaged(f"{path} is damaged: {what}", next_step=remedy)
 
 
 def in_use(path: Path) -> StorageError:

@@ -1,16 +1,17 @@
-"""The files of a database that is not open: whose they are, and how they are replaced atomically."""
+"""The files of a database: whose they are, what lies beside them, and how they are replaced atomically."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from ....base.errors import DirectoryLocked, StateMismatch
+from ....base.errors import DirectoryLocked, StateMismatch, StorageCorrupt
 from ....base.fsync import fdatasync
 from ....storage.disk import Lock, RealDisk
 from ....storage.failures import format_unknown
+from ..hosts.disk.bookmarks import MOVE_AWAY
 from .failures import damaged
 
 APPLICATION_ID = int.from_bytes(b"fpsm")
@@ -19,6 +20,7 @@ FORMAT = 1
 SYNC_EVERY_BYTES = 8 << 20
 """One sync of a whole large file would hold up the syncs of the node's log."""
 
+_SIDE_FILES = ("-wal", "-shm", "-journal", "-sums")
 _DISK = RealDisk()
 sync_directory = _DISK.sync_directory
 
@@ -41,7 +43,10 @@ def check_header(path: Path) -> None:
     """Refuse a foreign file before SQLite opens it, which could already change it."""
     header = _DISK.read_at(path, 0, 100)
     if len(header) < 100 or not header.startswith(b"SQLite format 3\0"):
-        raise damaged(path, "it is not an SQLite database")
+        if sums_of(path).exists() or mark_of(path).exists():
+            raise damaged(path, "it is not an SQLite database")
+        # A copy must not replace it, because the path may be wrong.
+        raise StorageCorrupt(f"{path} is damaged: it is not an SQLite database", next_step=MOVE_AWAY)
     if int.from_bytes(header[68:72]) != APPLICATION_ID:
         raise StateMismatch(
             f"{path} is a database that no SqliteMachine has made; nothing was changed",
@@ -55,11 +60,15 @@ def check_header(path: Path) -> None:
 def draft_of(path: Path) -> Iterator[Path]:
     """Give the path at which to build a replacement. What a crash or an error has left there is deleted."""
     draft = Path(f"{path}-new")
-    _delete(draft, "", "-wal", "-shm", "-journal")
+    discard(draft)
     try:
         yield draft
     finally:
-        _delete(draft, "", "-wal", "-shm", "-journal")
+        discard(draft)
+
+
+def discard(draft: Path) -> None:
+    _delete(draft, "", *_SIDE_FILES)
 
 
 def write(draft: Path, chunks: Iterable[bytes]) -> None:
@@ -77,10 +86,36 @@ def write(draft: Path, chunks: Iterable[bytes]) -> None:
 
 def replace(path: Path, draft: Path) -> None:
     """SQLite would apply an old WAL to the new file, so the WAL must be durably gone before the rename."""
-    _delete(path, "-wal", "-shm", "-journal")
+    _delete(path, *_SIDE_FILES)
     sync_directory(path.parent)
     draft.replace(path)
     sync_directory(path.parent)
+    with suppress(FileNotFoundError):
+        sums_of(draft).replace(sums_of(path))
+    mark_of(path).unlink(missing_ok=True)
+
+
+def sums_of(path: Path) -> Path:
+    return Path(f"{path}-sums")
+
+
+def mark_of(path: Path) -> Path:
+    """An empty file that says that damage was found. Only a check of the whole database, or a copy, removes it."""
+    return Path(f"{path}-damaged")
+
+
+def overwrite_or_delete(path: Path, data: bytes) -> None:
+    """For a file that has its own checksum, and without which the node can go on, for example on a full disk."""
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o640), "wb") as file:
+            _DISK.set_owner(file.fileno(), path)
+            file.write(data)
+            file.truncate()
+            file.flush()
+            fdatasync(file.fileno())
+    except OSError:
+        path.unlink(missing_ok=True)
+        sync_directory(path.parent)
 
 
 def _delete(path: Path, *suffixes: str) -> None:

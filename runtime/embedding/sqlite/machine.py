@@ -7,11 +7,12 @@ import inspect
 import os
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from ....base.errors import ConfigurationError, ProposalRejected, StorageError
+from ....base.errors import ConfigurationError, ProposalRejected, StorageCorrupt, StorageError
+from ..hosts.disk.bookmarks import CopyDamaged
 from ..protocols import ApplyContext, DiskStateMachine
 from . import files
 from .connection import Connection
@@ -83,7 +84,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         self._compares = compare
         self._on_connect = on_connect
         self._opened = ExitStack()
-        self._kept_from = 0
+        self._kept_from, self._is_open = 0, False
         self.machine_version = len(self._steps)
         _check_function("apply", apply, "db", "context", "command")
         if digest is not None:
@@ -102,17 +103,29 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def open(self) -> Iterable[bytes]:
         path = self._path
         with storage_errors("opening", path), ExitStack() as stack:
-            stack.callback(files.lock(path).release)
+            self._lock(stack)
             bookmarks = self._inspect(path) if path.exists() and path.stat().st_size else []
             with files.draft_of(path) as draft:
                 if not bookmarks:  # Until the first command, the schema may still be edited.
                     self._create(draft)
                     files.replace(path, draft)
-            self._database, self._kept_from = Database(path, compare=self._compares, on_connect=self._on_connect), 0
-            stack.callback(lambda: self._database.close())
-            files.sync_directory(path.parent)
+            self._open_database()
             self._opened = stack.pop_all()
         return bookmarks
+
+    def _lock(self, stack: ExitStack) -> None:
+        stack.callback(files.lock(self._path).release)
+        stack.callback(self._close_database)
+
+    def _open_database(self) -> None:
+        self._database = Database(self._path, compare=self._compares, on_connect=self._on_connect)
+        self._kept_from, self._is_open = 0, True
+        files.sync_directory(self._path.parent)
+
+    def _close_database(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._database.close()
 
     def _inspect(self, path: Path) -> list[bytes]:
         """Read a file's bookmarks and check that this program could have made it, without changing it."""
@@ -179,7 +192,13 @@ class SqliteMachine(DiskStateMachine[C, R]):
         if writer.failure is not None:
             raise writer.failure
         with storage_errors("scanning", self._path):
+            self._database.scrub(begins=not table and not after)
             return self._database.scanner.scan(table, after)
+
+    def _mark_damaged(self) -> None:
+        with suppress(OSError):
+            files.overwrite_or_delete(files.mark_of(self._path), b"")
+            files.sync_directory(self._path.parent)
 
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
         with storage_errors("writing", self._path):
@@ -205,22 +224,38 @@ class SqliteMachine(DiskStateMachine[C, R]):
         return self._database.copy()
 
     def restore(self, chunks: Iterable[bytes], index: int, bookmark: bytes) -> None:
+        """This also replaces a file that ``open`` has found damaged."""
         with files.draft_of(self._path) as draft:
-            sqlite3.Connection.rollback(self._database.writer)
+            if self._is_open:
+                sqlite3.Connection.rollback(self._database.writer)
             files.write(draft, chunks)
-            with storage_errors("replacing", self._path):
+            self._prepare(draft, index, bookmark)
+            self._replace(draft)
+
+    def _prepare(self, draft: Path, index: int, bookmark: bytes) -> None:
+        """Check a copy, and give it this node's bookmark. Any thread may call this. Raises :class:`CopyDamaged`."""
+        try:
+            with storage_errors("checking", draft):
                 self._inspect(draft)
                 with closing(Database(draft, on_connect=self._on_connect)) as database:
                     _commit(database.writer, index, bookmark, delete_below=2**63 - 1)
                     database.empty_wal()
+        except StorageCorrupt as error:
+            what = error.message.removeprefix(f"{draft} is damaged: ")
+            raise CopyDamaged(f"the copy for {self} is damaged: {what}", next_step="restore another backup") from error
+
+    def _replace(self, draft: Path) -> None:
+        """Go on with a draft that is complete by itself. No view or copy may be open."""
+        with storage_errors("replacing", self._path):
+            if not self._is_open:
+                self._opened.close()
+                self._lock(self._opened)
+            elif not files.mark_of(self._path).exists():
+                sqlite3.Connection.rollback(self._database.writer)
                 self._database.empty_wal()
-                self._database.close()
-                files.replace(self._path, draft)
-                self._database, self._kept_from = (
-                    Database(self._path, compare=self._compares, on_connect=self._on_connect),
-                    0,
-                )
-                files.sync_directory(self._path.parent)
+            self._close_database()
+            files.replace(self._path, draft)
+            self._open_database()
 
     def close(self) -> None:
         self._opened.close()

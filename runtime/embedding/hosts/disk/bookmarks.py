@@ -21,6 +21,14 @@ _HEAD = b"fpb\x01"
 MOVE_AWAY = "check the paths, or move the machine's files away and start again; fencepost explain STATE_MISMATCH"
 
 
+class StateDamaged(StorageCorrupt):
+    """A machine's own files are damaged. The machine has ``_mark_damaged``, and ``restore`` can replace them."""
+
+
+class CopyDamaged(StorageCorrupt):
+    """``restore`` has refused a copy, and has left the machine's files as they were."""
+
+
 class Home(NamedTuple):
     """The data directory that a state belongs to."""
 

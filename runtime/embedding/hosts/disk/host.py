@@ -46,6 +46,10 @@ class DiskHost:
         """Each snapshot writes all ids and their results again."""
         return self.applier.ids.size_bytes
 
+    @property
+    def damage(self) -> StorageError | None:
+        return self.state.damage
+
     # -- starting and closing -----------------------------------------------------------------------
 
     def start(self, site: Site) -> None:

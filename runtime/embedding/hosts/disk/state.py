@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
-from .....base.errors import NotFound, SnapshotFailed
+from .....base.errors import NotFound, SnapshotFailed, StorageCorrupt
 from .....outbox.state.codec import Enqueued
 from .....raft.core.entry import Entry
 from .....raft.node.apply.plain_log import PlainLog
@@ -20,7 +20,16 @@ from ...applying.envelope import APPLIED, Status
 from ...applying.marks import NOT_EXECUTED, Marks, mark_of, mark_of_scan, without_result
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
 from ...protocols import DiskStateMachine
-from .bookmarks import Bookmark, Home, check_belongs, decode_bookmark, encode_bookmark, mismatch
+from .bookmarks import (
+    Bookmark,
+    CopyDamaged,
+    Home,
+    StateDamaged,
+    check_belongs,
+    decode_bookmark,
+    encode_bookmark,
+    mismatch,
+)
 from .sharing import SharedUse, StateCopy
 
 C = TypeVar("C")
@@ -55,6 +64,8 @@ class DiskState(Generic[C, R]):
         self.is_open = False
         self.was_empty = True
         """Whether the files held no entry when they were opened."""
+        self.damage: StorageCorrupt | None = None
+        """Why nothing may use the files until a copy has replaced them. Any thread may set it."""
         self._forget_bookmarks()
         self._compares = False
         self._batch: dict[int, Executed] = {}
@@ -68,9 +79,9 @@ class DiskState(Generic[C, R]):
     def open(self, home: Home, last_index: int, snapshot_position: Position) -> None:
         """Open the files and read their bookmarks. Raises :class:`StateMismatch`."""
         self._home, reached, newest, has_gap = home, snapshot_position.index, None, False
-        with self.applier.naming("open"):
+        with self._noticing_damage(), self.applier.naming("open"):
             stored = self._machine.open()
-            self.is_open = True
+            self.is_open, self.damage = True, None
             for newest in map(decode_bookmark, stored):
                 if newest.position.index > reached:
                     has_gap |= newest.after > reached
@@ -80,7 +91,7 @@ class DiskState(Generic[C, R]):
                     is_own = newest.build == self.applier.program.build
                     marks = newest.marks or {}
                     self._replayed_marks |= marks if is_own else {at: without_result(marks[at]) for at in marks}
-        self.was_empty = newest is None
+        self.was_empty = newest is None and self.damage is None
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
             self.applier.program.require(newest.version, f"the state of {self.name}")
@@ -96,6 +107,19 @@ class DiskState(Generic[C, R]):
         self._forget_bookmarks()
         self.open(self._home, last_index, snapshot_position)
 
+    @contextmanager
+    def _noticing_damage(self) -> Iterator[None]:
+        try:
+            yield
+        except StateDamaged as error:
+            self.notice(error)
+
+    def notice(self, error: BaseException) -> None:
+        """Any thread may call this with any error of the machine."""
+        if isinstance(error, StateDamaged) and self.damage is None:
+            self.damage = error
+            self._comparing._mark_damaged()
+
     def _forget_bookmarks(self) -> None:
         self._replayed: dict[int, Executed] = {}
         self._replayed_enqueued: dict[int, Sequence[Enqueued]] = {}
@@ -105,6 +129,7 @@ class DiskState(Generic[C, R]):
         self, head: Head | None, ids: Ids, read: Callable[[Callable[[Iterator[bytes]], None]], None], is_wrong: bool
     ) -> bool:
         """Go on from a snapshot, and ``read`` it if the files are behind it or wrong. False if they stay so."""
+        is_wrong |= self.damage is not None
         if head is None or head.disk is None:
             return not is_wrong
         self.applier.continue_from(head, ids)
@@ -120,12 +145,15 @@ class DiskState(Generic[C, R]):
             with self._alone(), self.applier.naming("restore"):
                 own = self._until_closing(islice(chunks, 1 + head.id_chunks, None))
                 self._machine.restore(own, self.position.index, bookmark)
-                self.stored = self.position
+                self.stored, self.is_open, self.damage = self.position, True, None
                 self._forget_bookmarks()
 
         try:
             read(install)
         except NotFound:  # Newer snapshots have displaced this one.
+            return False
+        except (CopyDamaged, StateDamaged) as error:
+            self.damage = error
             return False
         return True
 
@@ -159,6 +187,12 @@ class DiskState(Generic[C, R]):
 
     def apply_batch(self, job: Job) -> Batch:
         """Apply and commit a batch. If a failure may have left a part of a command, nothing is committed."""
+        if self.damage is None:
+            with self._noticing_damage():
+                return self._apply_batch(job)
+        return Batch(job.entries[0].index - 1)
+
+    def _apply_batch(self, job: Job) -> Batch:
         self._batch, self._last = {}, None
         self._compares = job.orders.votes and self.applier.program.compares
         first = job.entries[0].index
@@ -231,7 +265,11 @@ class DiskState(Generic[C, R]):
         """Sync the files. Returns the head of a snapshot, the copy that follows it, and whether the two are whole."""
         if not self.position.index:
             return PlainLog().snapshot(), None, True  # Every feature level has this form of the initial state.
-        self._machine.sync()
+        with self._noticing_damage():
+            if self.damage is None:
+                self._machine.sync()
+        if self.damage is not None:
+            raise self._copy_failed(self.damage)
         copy = None
         if whole and self.stored == self.position:  # Files that are ahead cannot give the state at this index.
             self._copies.append(copy := StateCopy(self._machine.snapshot, self._copy_failed))
@@ -241,6 +279,7 @@ class DiskState(Generic[C, R]):
         return write_head(applier.applied, applier.ids, applier.version, disk), copy, disk.whole
 
     def _copy_failed(self, error: Exception) -> SnapshotFailed:
+        self.notice(error)
         return SnapshotFailed(
             f"the state of {self.name} could not be copied: {type(error).__name__}: {short_text(error)}",
             next_step="remove the cause; until then there are no backups, and no member can get the state from here",
@@ -257,13 +296,18 @@ class DiskState(Generic[C, R]):
 
         ``with_index`` waits for a running commit, and makes that index exact.
         """
-        with self._readers.shared(), ExitStack() as stack:
-            if self.closing:
+        with self._readers.shared():
+            if self.closing or self.damage is not None:
                 raise Closing
-            with self._committing if with_index else ExitStack():
-                view = stack.enter_context(self._machine.view())
-                index = self.stored.index if with_index else max(self.stored.index, self.position.index)
-            yield view, index
+            try:
+                with ExitStack() as stack:
+                    with self._committing if with_index else ExitStack():
+                        view = stack.enter_context(self._machine.view())
+                        index = self.stored.index if with_index else max(self.stored.index, self.position.index)
+                    yield view, index
+            except StateDamaged as error:
+                self.notice(error)
+                raise
 
 
 def _position_of(entry: Entry) -> Position:
