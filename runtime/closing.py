@@ -1,4 +1,4 @@
-"""Stops a node once, however many callers ask for that, and even if they are cancelled."""
+"""Stops a node once, however many callers ask for that, and even if they are cancelled, and says why it has stopped."""
 
 from __future__ import annotations
 
@@ -7,9 +7,13 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from ..base.errors import FencepostError, TransportError
 from ..base.logs import get_logger
+from ..base.values import encodable
 
 CLOSE_TIMEOUT_S = 2.0
+CAUSE_LENGTH_MAX = 1000
+"""How much a stopped node's ports tell of its failure, and of the remedy. Both must fit into a handshake."""
 
 Step = Callable[[], Coroutine[Any, Any, None]]
 
@@ -65,3 +69,26 @@ async def close_part(name: str, closing: Awaitable[None]) -> None:
         _LOG.warning("close_timed_out", part=name, seconds=CLOSE_TIMEOUT_S)
     except Exception:  # One part that cannot close must not keep the others from closing.
         _LOG.exception("close_failed", part=name)
+
+
+def as_error(failure: BaseException) -> FencepostError:
+    if isinstance(failure, FencepostError):
+        return failure
+    notes = "; ".join(getattr(failure, "__notes__", ()))
+    error = FencepostError(f"the node has failed: {type(failure).__name__}: {failure}", next_step=notes)
+    error.__cause__ = failure
+    return error
+
+
+def stopped_error(node_id: str, failure: BaseException | None) -> TransportError:
+    """What a stopped node answers. Clients of every release take it as a node that is down, and try another.
+
+    The remedy is part of the message, because that is all that a client shows of each endpoint.
+    """
+    if failure is None:
+        return TransportError(f"{node_id} has stopped", next_step="try another node")
+    error = as_error(failure)
+    cause = error.message.removeprefix("the node has failed: ") + (f" ({error.code})" if error is failure else "")
+    remedy = error.next_step or "remove the cause, then start its program again"
+    told = "; ".join(encodable(each, CAUSE_LENGTH_MAX) for each in (cause, remedy))
+    return TransportError(f"{node_id} has stopped: {told}", next_step="try another node")

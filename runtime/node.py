@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from typing import Any
 
+from ..api.status import Check
+from ..base.errors import TransportError
 from ..base.logs import get_logger
 from ..base.principal import Certificate
 from ..base.units import SECOND
 from ..outbox.dispatch.calls.runtime import LoopRuntime
 from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
+from ..outbox.status import ResourceStatus
 from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import run_on
@@ -66,6 +69,8 @@ class Server(ConfiguredNode):
         self.closing = Closing(self.drain, self._close)
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
+        self.is_removed: Callable[[], bool] = lambda: False
+        self._withdrawing: asyncio.Task[None] | None = None
         self.tls = load_tls(configuration)
         check_on_end(configuration, extensions)
         settings = _settings(configuration, extensions)
@@ -147,6 +152,7 @@ class Server(ConfiguredNode):
                 unread_bytes_max=configuration.limits.client_buffer_bytes,
                 tls=self.tls,
                 gate=self.gate,
+                require_running=self.require_running,
             )
         except BaseException:
             self.directory.close()
@@ -202,6 +208,7 @@ class Server(ConfiguredNode):
         if self.http_port is not None:
             await self.http_port.start()
         self.loop.start()
+        self.loop.failed.add_done_callback(self._withdraw)
         _LOG.info(
             "node_started",
             node=self.directory.node_id,
@@ -215,6 +222,27 @@ class Server(ConfiguredNode):
             command = f"fencepost member add {self.directory.node_id} {address}"
             _LOG.info("waiting_to_join", next_step=command)
 
+    def _withdraw(self, _: object) -> None:
+        """A program may run on with its failed node. To everyone else, that must be like the end of its process.
+
+        Peers elect at once only if their connections are refused, so the peer port is closed. The other ports stay
+        open to tell the cause, which clients get when they connect again.
+        """
+        if not self.closing.begun:
+            for connection in list(self._listener.connections):
+                connection.finish("this node has stopped")
+            self._withdrawing = asyncio.create_task(close_part("peer port", self.transport.close()))
+
+    def readiness(self, resources: Mapping[str, ResourceStatus]) -> dict[str, Check]:
+        checks = super().readiness(resources)
+        try:
+            self.require_running()
+        except TransportError as error:
+            return checks | {"admitting": Check(False, error.message), "leader": Check(False, "knows no leader")}
+        if self.is_removed():
+            checks["admitting"] = Check(False, "removed from the cluster; to add it again, give it a new id")
+        return checks
+
     async def close(self, *, hand_over: bool = False) -> None:
         """Return once the node is closed. With ``hand_over``, :meth:`drain` comes first. Safe to call twice."""
         await self.closing.run(drain=hand_over and not self.loop.stopped)
@@ -222,6 +250,8 @@ class Server(ConfiguredNode):
     async def _close(self) -> None:
         """Stop the Raft loop first, then connections, then effects, and the disk last. Each step has a timeout."""
         self.loop.stop()
+        if self._withdrawing is not None:
+            await asyncio.wait([self._withdrawing])
         for close in (
             *self.closers,
             *(() if self.http_port is None else (self.http_port.close,)),

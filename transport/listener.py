@@ -114,6 +114,7 @@ class ClientConnection(AcceptedConnection):
             self._handler = gate.handler(caller, self.remote_address())
             self._unwatch = gate.watch(caller, lambda: self.finish("its credential was revoked"))
         check_client_hello(self._listener.node, hello)
+        self._listener.require_running()
 
     def _greet(self, hello: Hello) -> None:
         local = self._listener.node
@@ -254,7 +255,10 @@ class ClientListener(Port):
         log: Any = None,
         tls: NodeTls | None = None,
         gate: Gate | None = None,
+        require_running: Callable[[], None] = lambda: None,
     ) -> None:
+        """The error that ``require_running`` raises is the answer to a client's hello."""
+        self.require_running = require_running
         self.gate = gate
         self.handler = handler
         self.node = node

@@ -22,9 +22,10 @@ from ...base.settings import parse_address
 from ...storage.directory.formatting import IDENTITY, RESTORING, Identity
 from ...storage.directory.identity import ensure_identity, read_identity
 from ...storage.disk import RealDisk
+from ..closing import as_error
 from ..config.cluster_files import HTTP_PORT_OFFSET, client_address
 from ..drill.permits import Part
-from ..embedding.running_node import RunningNode, as_error
+from ..embedding.running_node import RunningNode
 from ..embedding.settings import NodeSettings
 from ..sources.ownership import check_claim, check_owner
 from ..sources.settings import create_table

@@ -8,6 +8,7 @@ from ...base.principal import Certificate
 from ...transport.client.api import Client
 from ...transport.tls.node import NodeTls
 from ..assembly import WiredNode
+from ..closing import stopped_error
 from .settings import NodeConfiguration
 
 
@@ -16,6 +17,12 @@ class ConfiguredNode(WiredNode, ABC):
 
     configuration: NodeConfiguration
     tls: NodeTls | None
+
+    def require_running(self) -> None:
+        """Raise :class:`TransportError`, with the cause and its remedy, if the node has stopped."""
+        if self.loop.stopped:
+            failed = self.loop.failed
+            raise stopped_error(self.directory.node_id, failed.result() if failed.done() else None)
 
     @abstractmethod
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:

@@ -491,7 +491,7 @@ class Node(Generic[C, R]):
         loop, stopped = running.server.loop, running.server.loop.stopped
         raft = loop.raft
         described = running.server.effects.status()
-        age_ns = loop.stale_read_age_ns()
+        age_ns = None if stopped else loop.stale_read_age_ns()
         machine = running.server.court.gate.status() if running.server.court else MachineVersion(1, 1, 1)
         return NodeStatus(
             node_id=raft.node_id,
@@ -512,4 +512,5 @@ class Node(Generic[C, R]):
             version_held_back_by=machine.held_back_by,
             version_needs_cluster_upgrade=machine.needs_cluster_upgrade,
             stalled=loop.applier.stalled,
+            failure=failure.message if (failure := running.failure) else "",
         )

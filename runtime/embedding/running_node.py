@@ -11,6 +11,7 @@ from typing import Any
 from ...base.errors import DirectoryLocked, FencepostError, SnapshotFailed, TransportError
 from ...base.forks import reset_signals_in_children
 from ...raft.core.events import TakeSnapshot
+from ..closing import as_error
 from ..config.extensions import Extensions
 from ..config.settings import NodeConfiguration
 from ..connection import LocalConnection
@@ -66,6 +67,7 @@ class RunningNode:
         self.watch = Watch(self.server.loop, self.server.directory.incarnation, machine)
         self.server.loop.observe(self.watch)
         self.server.transport.on_removed = self.watch.note_removal
+        self.server.is_removed = lambda: self.watch.removed
         self.connection = LocalConnection(self.server.service, event_loop)
         awaited = Awaited(server.loop, server.machine, self._catch_up, timeout_s)
         if machine is not None:
@@ -133,12 +135,3 @@ def is_in_use_here(data_dir: Path) -> bool:
     """Whether a node of this process has the directory and is not closing, so that waiting for it would be in vain."""
     paths = [server.directory.path for server in list(_STARTED) if not server.closing.begun]
     return os.path.realpath(data_dir) in map(os.path.realpath, paths)
-
-
-def as_error(failure: BaseException) -> FencepostError:
-    if isinstance(failure, FencepostError):
-        return failure
-    notes = "; ".join(getattr(failure, "__notes__", ()))
-    error = FencepostError(f"the node has failed: {type(failure).__name__}: {failure}", next_step=notes)
-    error.__cause__ = failure
-    return error

@@ -105,6 +105,8 @@ class NodeStatus:
     """Whether the version waits for ``fencepost cluster upgrade``."""
     stalled: str = ""
     """Why this node applies no entries; empty if it does. A stalled node still votes and forwards proposals."""
+    failure: str = ""
+    """The message of the error that has stopped this node; empty if none has. ``Node.stopped`` raises that error."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,6 +72,7 @@ class NodeApp:
 
     async def _api(self, path: str, scope: Scope, headers: dict[bytes, bytes], receive: Receive) -> Any:
         session = self._callers.session(scope, headers)
+        self._node.require_running()
         if self._backend.full:
             raise Busy(f"this node is answering {REQUESTS_MAX} HTTP requests", next_step="send fewer, or use /v1/batch")
         if CONNECTION in scope:
@@ -102,6 +103,9 @@ class NodeApp:
         # The app is mounted in a host application, which may be public, so authenticate the caller.
         if CONNECTION not in scope:
             self._callers.session(scope, headers)
+        # Its last metrics would show a stopped node as healthy. Among the checks of readiness, one has the cause.
+        if path != "/readyz":
+            self._node.require_running()
         if path == "/metrics":
             return await self._scraping.run(partial(self._scrape, self._scraped))
         return self._probes.answer(path)

@@ -78,7 +78,7 @@ class Backend:
             (b"x-fencepost-node", raft.node_id.encode()),
             (b"x-fencepost-index", b"%d" % self.node.applier.last_applied),
             (b"x-fencepost-term", b"%d" % raft.current_term),
-            (b"x-fencepost-leader", raft.leader.encode()),
+            (b"x-fencepost-leader", b"" if self.node.loop.stopped else raft.leader.encode()),
             (b"cache-control", b"no-store"),
         ]
 
@@ -92,14 +92,10 @@ class Backend:
         for frame in frames.values():
             frame.send()
 
-    def require_running(self) -> None:
-        if self.node.loop.stopped:
-            raise TransportError("this node has stopped", next_step="try another node")
-
     @asynccontextmanager
     async def client(self, session: Session) -> AsyncIterator[Client]:
         """A client that reaches the other nodes with the HTTP caller's identity."""
-        self.require_running()
+        self.node.require_running()
         node, principal = self.node, session.principal
         if (client := self._clients.pop(principal, None)) is None:
             client = node.client(token=session.token, on_behalf_of=session.certificate)
@@ -233,7 +229,7 @@ class Session:
             raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it
 
     def _here(self, request: Request[Any]) -> asyncio.Future[Any]:
-        self.backend.require_running()
+        self.backend.node.require_running()
         return LocalConnection(self.handler, self.backend.node.loop.event_loop).call(request)
 
     async def ask(self, request: Request[R]) -> R:

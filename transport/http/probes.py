@@ -33,7 +33,7 @@ class Probes:
     def answer(self, path: str) -> HttpAnswer:
         leader_info = self._view.leader_info()
         if path == "/livez":
-            # Any response proves that the event loop runs. Liveness ignores the quorum, since a restart would not
+            # A node that has stopped does not get here. Liveness ignores the quorum, since a restart would not
             # restore a quorum.
             return json_answer({"live": True, "node": leader_info.node})
         if path == "/leader":
