@@ -107,6 +107,8 @@ from .runtime.embedding.protocols import (
     StateMachine as StateMachine,
 )
 from .runtime.embedding.settings import NodeSettings as NodeSettings
+from .runtime.embedding.sqlite.alchemy.public import schema_sql as schema_sql
+from .runtime.embedding.sqlite.alchemy.public import with_session as with_session
 from .runtime.embedding.sqlite.machine import SqliteMachine as SqliteMachine
 from .runtime.embedding.values import (
     Applied as Applied,

@@ -288,7 +288,7 @@ class ProposalApplier(Generic[C, R]):
     def _migrate(self, entry: Entry, version: int, *, is_first: bool) -> None:
         try:
             if hasattr(self._machine, "migrate"):
-                context = ApplyContext(entry.index, entry.term, entry.time_ns, version)._continuing(self.enqueued)
+                context = self._context(entry, version)._continuing(self.enqueued)
                 self._machine.migrate(context)
                 self._take_enqueued(context)
         except self._disk_errors as error:
@@ -299,6 +299,12 @@ class ProposalApplier(Generic[C, R]):
             remedy = "correct the migration and start the node again"
             reason, is_clean = f"{what} ({_described(error)}); {remedy}", self.program.undoes and is_first
             raise CannotApply(reason, entry.index, _named(error), version=version, is_clean=is_clean) from error
+
+    def _context(self, entry: Entry, version: int) -> ApplyContext:
+        context = ApplyContext(entry.index, entry.term, entry.time_ns, version)
+        if self.orders.rules < RULES_VERSION:  # Any other context, such as a test's, has the newest rules.
+            context.__dict__["rules"] = self.orders.rules
+        return context
 
     def _take_enqueued(self, context: ApplyContext) -> None:
         enqueued = context._close()
@@ -328,7 +334,7 @@ class ProposalApplier(Generic[C, R]):
                 _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
             is_clean = self.program.undoes
             if self._takes_context:
-                context = ApplyContext(entry.index, entry.term, entry.time_ns, self.version)
+                context = self._context(entry, self.version)
                 if type(envelope) is Delivery:
                     context.__dict__["origin"] = envelope.origin
                 result = self._machine.apply(context, command)

@@ -99,6 +99,7 @@ class _Build:
             # The standard library's code may change with a patch release of Python.
             if _package_of(target.__globals__.get("__name__")) not in _STANDARD:
                 yield _constant(target.__code__)
+                yield from [target._library] if hasattr(target, "_library") else []
                 yield from self._source(target.__globals__)
             for cell in target.__closure__ or ():
                 with suppress(ValueError):  # The cell is empty.

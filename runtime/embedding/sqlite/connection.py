@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from ....base.errors import StorageError
 from .failures import code_of, is_local, storage_failure
@@ -31,6 +31,14 @@ Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
 _new_cursor = sqlite3.Connection.cursor
 """Only this method makes a connection forget its dead cursors. Calling their class would leak memory."""
+
+
+class Savepoint(NamedTuple):
+    name: str
+    written: int = 0
+    """The hash of the rows that the command had written by then."""
+    enqueued: int = 0
+    """How many commands it had enqueued."""
 
 
 def _fetching(fetch: Callable[..., Any]) -> Any:
@@ -103,22 +111,35 @@ class Connection(sqlite3.Connection):
         self._checked_characters = 0
         self._cursors: set[weakref.ref[Cursor]] = set()
         super().set_authorizer(self._authorize)
-        if on_connect is not None:
-            try:
-                prepare(self, on_connect)
-            except BaseException:
-                Connection.dispose(self)
-                raise
+        try:
+            self.added = prepare(self, on_connect)
+            """The functions that the connection lacked before version 2 of the rules."""
+        except BaseException:
+            Connection.dispose(self)
+            raise
 
     def take_back(self) -> None:
         """End the loan. A cursor with unread rows would block a commit, or show its old state to the next view."""
         self.is_lent = False
         if self._cursors:
-            for reference in self._cursors.copy():  # A garbage collection on another thread may remove some.
-                if (cursor := reference()) is not None:
-                    cursor.close()
-            self._cursors.clear()
+            self._close_cursors()
         self.refusal = self.fault = None
+
+    def _close_cursors(self) -> None:
+        for reference in self._cursors.copy():  # A garbage collection on another thread may remove some.
+            if (cursor := reference()) is not None:
+                cursor.close()
+        self._cursors.clear()
+
+    def savepoint(self, name: str) -> Savepoint:
+        """For a library's transactions within one loan. A reader has nothing to undo."""
+        return Savepoint(name)
+
+    def release(self, savepoint: Savepoint) -> None:
+        pass
+
+    def roll_back(self, savepoint: Savepoint) -> None:
+        """The savepoint stays open."""
 
     def dispose(self) -> None:
         self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import math
+import re
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import closing
+from functools import cache
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from ....base.errors import ConfigurationError, ProposalRejected
@@ -20,9 +24,34 @@ _COMPARING = {"abs", "count", "glob", "group_concat", "hex", "instr", "length", 
 _LOADS_EXTENSIONS = hasattr(sqlite3.Connection, "enable_load_extension")
 
 
-def prepare(db: Connection, on_connect: OnConnect) -> None:
-    """Raises :class:`ConfigurationError` if the hook fails."""
+def _regexp(pattern: str | None, text: str | None) -> bool | None:
+    return None if pattern is None or text is None else re.search(pattern, text) is not None
+
+
+def _floor(number: float | None) -> float | None:
+    return None if number is None else type(number)(math.floor(number))
+
+
+@cache
+def _lacking() -> dict[str, tuple[int, Callable[..., Any]]]:
+    """SQLAlchemy counts on these. If its first session added them, a restart would take them away."""
+    lacking: dict[str, tuple[int, Callable[..., Any]]] = {}
+    with closing(sqlite3.connect(":memory:")) as plain:
+        for name, count, function in (("regexp", 2, _regexp), ("floor", 1, _floor)):
+            try:
+                plain.execute(f'SELECT "{name}"({", ".join("1" * count)})')
+            except sqlite3.OperationalError:
+                lacking[name] = count, function
+    return lacking
+
+
+def prepare(db: Connection, on_connect: OnConnect | None) -> Collection[str]:
+    """Returns the functions that release 0.6.0 would lack; it has no hook. Raises :class:`ConfigurationError`."""
     preparation = _Preparation(db)
+    for name, (count, function) in _lacking().items():
+        preparation.create_function(name, count, function)
+    if on_connect is None:
+        return _lacking().keys()
     try:
         on_connect(cast("sqlite3.Connection", preparation))
     except Exception as error:
@@ -31,6 +60,7 @@ def prepare(db: Connection, on_connect: OnConnect) -> None:
         ) from error
     finally:
         preparation.end()
+    return ()
 
 
 class _Preparation:

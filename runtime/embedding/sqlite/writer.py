@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
 from ..protocols import ApplyContext
-from .connection import OWN_PREFIX, ROW_TRIGGERS, ROW_VERBS, Connection, Cursor, Run
-from .failures import storage_failure
+from .connection import OWN_PREFIX, ROW_TRIGGERS, ROW_VERBS, Connection, Cursor, Run, Savepoint
+from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
 from .statements import checked_verb, has_word, refused
@@ -19,6 +19,8 @@ from .written import Written
 T = TypeVar("T")
 _execute_many = sqlite3.Cursor.executemany
 
+REJECTING = (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError)
+"""The errors that are the answer to a command."""
 VARIABLES_MAX = 32766
 """SQLite's default limit for the parameters of a statement. Some builds have a higher one."""
 _SETTINGS = (
@@ -62,6 +64,7 @@ class Writer(Connection):
         self._children: dict[str, str] = {}
         self._altered: str | None = None
         self._compares = compare
+        self._context = ApplyContext(0, 0, 0)
         self.written = Written(self)
         try:
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
@@ -92,7 +95,7 @@ class Writer(Connection):
         if not self.in_transaction:
             self.begin()
         self._control("SAVEPOINT command")
-        self._functions.time_ns, self.is_lent = context.time_ns, True
+        self._context, self._functions.time_ns, self.is_lent = context, context.time_ns, True
         try:
             try:
                 result = function(self, *arguments)
@@ -110,6 +113,30 @@ class Writer(Connection):
         finally:
             self._control("RELEASE command")
         return result
+
+    def savepoint(self, name: str) -> Savepoint:
+        self._control_within(f"SAVEPOINT {name}")
+        return Savepoint(name, self.written.total, len(self._context._enqueued() or ()))
+
+    def release(self, savepoint: Savepoint) -> None:
+        self._control_within(f"RELEASE {savepoint.name}")
+
+    def roll_back(self, savepoint: Savepoint) -> None:
+        # SQLite would end them only if the batch has changed the schema, and batches differ between nodes.
+        self._close_cursors()
+        self._control_within(f"ROLLBACK TO {savepoint.name}")
+        self.written.total = savepoint.written
+        del (self._context._enqueued() or [])[savepoint.enqueued :]
+
+    def _control_within(self, sql: str) -> None:
+        if not self.is_lent:
+            raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
+        try:
+            self.own(sql)
+        except sqlite3.Error as error:
+            if code_of(error) == sqlite3.SQLITE_BUSY:
+                raise refused("a savepoint while a statement writes", "fetch the rows of RETURNING first") from None
+            self.fail(error, "")
 
     def _catch_up(self) -> None:
         try:

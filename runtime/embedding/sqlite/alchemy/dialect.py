@@ -1,0 +1,88 @@
+"""SQLAlchemy's dialect for SQLite, without what a ``SqliteMachine`` refuses, and with an order for what has none."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from sqlalchemy import MetaData, Table, create_mock_engine, event
+from sqlalchemy.dialects import registry
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.util import OrderedSet
+
+from ..statements import OWN_PREFIX, OWN_TRANSACTIONS, refused
+
+URL = "sqlite+fencepost://"
+_REFLECTION = re.compile(r'PRAGMA "?(main|temp)"?\.(table_x?info|index_list|index_x?info|foreign_key_list)\("(.*)"\)')
+
+
+class Dialect(SQLiteDialect_pysqlite):
+    supports_statement_cache = True
+
+    def on_connect(self) -> Any:
+        """Every connection already has the functions that SQLAlchemy would add."""
+
+    def get_isolation_level(self, dbapi_connection: Any) -> Any:
+        return "SERIALIZABLE"
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        if level != "SERIALIZABLE":
+            raise refused(f"the isolation level {level}", OWN_TRANSACTIONS)
+
+    def do_savepoint(self, connection: Any, name: str) -> None:
+        connection.connection.savepoint(name)
+
+    def do_release_savepoint(self, connection: Any, name: str) -> None:
+        connection.connection.release(name)
+
+    def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        connection.connection.rollback_to(name)
+        connection.connection.release(name)  # Each open savepoint slows down every later write.
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        if match := _REFLECTION.fullmatch(statement):
+            statement = f"SELECT * FROM pragma_{match[2]}(?, ?)"
+            parameters = match[3].replace('""', '"'), match[1]
+        cursor.execute(statement, parameters)
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        # A flush takes these rows from a set of objects, so each node would give them other rowids.
+        if context.isinsert and context.compiled.statement.table in context.root_connection.connection.associations:
+            parameters = sorted(parameters, key=_order)
+        cursor.executemany(statement, parameters)
+
+    def get_schema_names(self, connection: Any, **options: Any) -> list[str]:
+        return ["main"]
+
+    def get_temp_table_names(self, *arguments: Any, **options: Any) -> list[str]:
+        return []
+
+    get_temp_view_names = get_temp_table_names
+
+    def get_table_names(self, *arguments: Any, **options: Any) -> list[str]:
+        return [name for name in super().get_table_names(*arguments, **options) if not name.startswith(OWN_PREFIX)]
+
+
+def _order(row: tuple[Any, ...]) -> list[tuple[str, Any]]:
+    return [(type(value).__name__, bytes(value) if isinstance(value, memoryview) else value) for value in row]
+
+
+def _order_indexes(table: Table, connection: Any, **options: Any) -> None:
+    """They are in a set too. The order of their creation decides between query plans that cost the same."""
+    if isinstance(connection.dialect, Dialect):
+        table.indexes = OrderedSet(sorted(table.indexes, key=lambda index: str(index.name)))
+
+
+def creating(metadata: MetaData) -> str:
+    statements = []
+
+    def collect(statement: Any, *parameters: object) -> None:
+        statements.append(f"{str(statement.compile(dialect=engine.dialect)).strip()};\n")
+
+    engine = create_mock_engine(URL, collect)
+    metadata.create_all(engine, checkfirst=False)
+    return "".join(statements)
+
+
+registry.register("sqlite.fencepost", __name__, "Dialect")
+event.listen(Table, "before_create", _order_indexes)

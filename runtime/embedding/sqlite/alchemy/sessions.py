@@ -1,0 +1,109 @@
+"""The session of one command or query. Only the engine outlives it, and that holds nothing but compiled SQL."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, TypeVar
+
+import sqlalchemy
+from sqlalchemy import event
+from sqlalchemy.exc import StatementError
+from sqlalchemy.orm import Session, SessionTransaction, object_mapper
+from sqlalchemy.pool import NullPool
+
+from .....base.errors import FencepostError
+from ..connection import Connection
+from ..statements import refused
+from ..writer import REJECTING, Writer
+from .dialect import URL
+from .driver import Driver
+
+R = TypeVar("R")
+
+LIBRARY = f"SQLAlchemy {sqlalchemy.__version__}"
+_offered = threading.local()
+
+
+def _connect() -> Any:
+    if (driver := vars(_offered).pop("driver", None)) is None:
+        raise refused("a second connection", "use session.connection()")
+    return driver
+
+
+_ENGINE = sqlalchemy.create_engine(URL, creator=_connect, poolclass=NullPool, pool_reset_on_return=None)
+
+
+def run(db: object, function: Callable[[Session], R]) -> R:
+    if isinstance(db, Session):
+        return function(db)
+    if not isinstance(db, Connection):
+        raise TypeError(f"with_session needs a SqliteMachine's connection or a Session, not a {type(db).__name__}")
+    try:
+        return _run(db, function)
+    except StatementError as error:
+        cause = error.orig
+        if isinstance(cause, FencepostError) or (isinstance(db, Writer) and isinstance(cause, REJECTING)):
+            raise cause from None
+        raise
+
+
+def _run(db: Connection, function: Callable[[Session], R]) -> R:
+    driver = _offered.driver = Driver(db)
+    with _ENGINE.connect() as connection:
+        session = _WritingSession(connection, driver) if isinstance(db, Writer) else Session(connection)
+        with closing(session):
+            result = function(session)
+            session.expire_on_commit = False  # The result may be one of its objects.
+            session.commit()
+    driver.release()
+    return result
+
+
+class _WritingSession(Session):
+    """SQLAlchemy tells the driver of a transaction only once it has a statement, but it may also have enqueued."""
+
+    def __init__(self, connection: sqlalchemy.Connection, driver: Driver) -> None:
+        super().__init__(connection)
+        self.driver = driver
+        self.held: dict[int, object] = {}
+        """Otherwise the garbage collector would decide whether an object is loaded again, and so what it shows."""
+
+    def begin(self, nested: bool = False) -> SessionTransaction:
+        if not self.in_transaction():
+            self.driver.commit()
+        transaction = super().begin(nested)
+        self.connection()
+        return transaction
+
+    def commit(self) -> None:
+        self.connection()
+        super().commit()
+        self.held.clear()  # They have expired.
+
+    def rollback(self) -> None:
+        super().rollback()
+        self.driver.rollback()
+
+
+@event.listens_for(_WritingSession, "loaded_as_persistent")
+@event.listens_for(_WritingSession, "pending_to_persistent")
+def _hold(session: _WritingSession, instance: object) -> None:
+    session.held[id(instance)] = instance
+
+
+@event.listens_for(_WritingSession, "persistent_to_detached")
+def _let_go(session: _WritingSession, instance: object) -> None:
+    session.held.pop(id(instance), None)
+
+
+@event.listens_for(_WritingSession, "before_flush")
+def _find_associations(session: _WritingSession, *unused: object) -> None:
+    mappers = {object_mapper(instance) for instance in (*session.new, *session.dirty)}
+    session.driver.associations = {each.secondary for mapper in mappers for each in mapper.relationships}
+
+
+@event.listens_for(_WritingSession, "after_flush")
+def _forget_associations(session: _WritingSession, *unused: object) -> None:
+    session.driver.associations = ()
