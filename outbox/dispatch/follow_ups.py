@@ -14,6 +14,7 @@ from ...base.token import FencingToken
 from ..state.codec import Cancel, Definitions, Enqueue, Enqueued, OutboxEntry, Place
 from ..state.follow_ups import enqueue_entry
 from ..state.on_end import MACHINE, OnEnd, OnEndByEffect, OnEndInLane, rows_of
+from ..state.operator_requests import BY_ENTRY
 from ..state.record import CommandRecord
 from ..state.state import FollowUp
 from .context import EffectsContext
@@ -134,7 +135,7 @@ class FollowUps:
             return (place,)
         if command := self._context.machine.by_id.get(enqueued.id):
             self._before_cancel(command)
-        return Cancel(enqueued.id, self._token, False, f"cancelled by entry {enqueued.index}", True), place
+        return Cancel(enqueued.id, self._token, False, f"{BY_ENTRY}{enqueued.index}", True), place
 
     @property
     def has_inherited(self) -> bool:

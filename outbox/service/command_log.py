@@ -17,6 +17,7 @@ from .. import failures
 from ..state.changes import Changes
 from ..state.command_state import CommandState
 from ..state.follow_ups import origin_of
+from ..state.on_end import is_timer
 from ..state.record import CommandRecord
 
 LINES_A_TURN = 64
@@ -66,7 +67,7 @@ class CommandLog(LoopObserver):
         self._allowed_at = now
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
         for command in changes.settled:
-            success = command.state is succeeded
+            success = command.state is succeeded or _is_cancelled_timer(command.state, command.resource, command.effect)
             if (success and unwanted) or command.rows[-1].index <= self._replayed_to:
                 continue
             if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
@@ -140,6 +141,11 @@ def seconds_by_state(command: CommandRecord) -> dict[CommandState, float]:
     return spent
 
 
+def _is_cancelled_timer(state: str, resource: str, effect: str) -> bool:
+    """Most timers end like this, so it is logged as a success is."""
+    return state == CommandState.CANCELLED and is_timer(resource, effect)
+
+
 def _needs_a_person(line: dict[str, Any]) -> bool:
     """A failure is an answer, which a follow-up can report. Nothing reports the failure of the follow-up itself."""
     state = line["state"]
@@ -147,7 +153,9 @@ def _needs_a_person(line: dict[str, Any]) -> bool:
 
 
 def _write(line: dict[str, Any]) -> None:
-    if line["state"] == CommandState.SUCCEEDED.value:
+    if line["state"] == CommandState.SUCCEEDED.value or _is_cancelled_timer(
+        line["state"], line["resource"], line["effect"]
+    ):
         _LOG.info("command finished", **line)
     elif line["state"] == CommandState.IN_DOUBT.value:
         _LOG.error("command_in_doubt", **line)

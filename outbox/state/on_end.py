@@ -9,7 +9,9 @@ ENDINGS = ("succeeded", "failed", "dead", "cancelled", "in-doubt")
 """The states that can have a follow-up."""
 FOLLOW_UP_PREFIX = "on-end-"
 MACHINE = "state-machine"
-"""The name of the resource that passes follow-ups to the application's state machine."""
+"""The name of the resource that passes follow-ups and timers to the application's state machine."""
+TIMER_PREFIX = "timer:"
+"""How the name of a timer's effect begins."""
 
 
 class OnEnd(NamedTuple):
@@ -46,6 +48,11 @@ def rows_of(settings: OnEndByEffect, kind: type[_Kind]) -> list[tuple[str, str, 
 
 def by_effect(*rows: tuple[str, str, AnyOnEnd]) -> dict[tuple[str, str], AnyOnEnd]:
     return {(resource, effect): on_end for resource, effect, on_end in rows}
+
+
+def is_timer(resource: str, effect: str) -> bool:
+    """Whether a command's only effect is an entry of the machine, which a restore takes back together with it."""
+    return resource == MACHINE and effect.startswith(TIMER_PREFIX)
 
 
 def is_follow_up_id(operation_id: str) -> bool:

@@ -5,7 +5,7 @@ History notes are replicated state: rewording one would make nodes of different 
 
 from __future__ import annotations
 
-from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, REVIVAL_LEVEL
+from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, REVIVAL_LEVEL, VERDICTS_LEVEL
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import begin_change, finish_change, is_current
@@ -14,12 +14,16 @@ from .command_state import CommandState
 from .corrections import correct_result
 from .follow_ups import overtaken_by
 from .loss_table import LossStatus, Lost
+from .on_end import is_timer
 from .receipt import was_invalid
 from .record import TERMINAL, CommandRecord
 from .revival import amend, dismiss, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Ruling, Trigger
 from .uncertainty import may_have_been_applied
+
+BY_ENTRY = "cancelled by entry "
+"""How the note of a cancellation begins that the application's machine has enqueued."""
 
 _COMMITTED = CommandState.COMMITTED
 _IN_DOUBT = CommandState.IN_DOUBT
@@ -37,6 +41,8 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     if command.state is _IN_DOUBT and not (cancel.also_in_doubt or would_keep_cancel(state, command)):
         return []
     trigger = _cancel_trigger(state, entry, command, cancel)
+    if trigger is not Trigger.CANCEL and _is_timer_of_sender(state, command, cancel):
+        return []  # It is on its way. Stopping it would put it in doubt if its attempt went unanswered.
     after = TRANSITIONS[trigger].get(command.state)
     if after is None or (trigger is Trigger.CANCEL_LATER and command.cancel_ns):
         return []  # The command is finished, or its cancellation was already requested.
@@ -54,6 +60,12 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
         command.maybe_applied = False  # The leader's query has ruled out the unanswered attempts.
     finish_change(state, entry, command, after, command.attempt, command.token, note)
     return [command]
+
+
+def _is_timer_of_sender(state: OutboxState, command: CommandRecord, cancel: Cancel) -> bool:
+    """Whether the machine cancels a timer of its own."""
+    is_own = is_timer(command.resource, command.effect) and cancel.note.startswith(BY_ENTRY)
+    return is_own and state.level >= VERDICTS_LEVEL
 
 
 def would_keep_cancel(state: OutboxState, command: CommandRecord) -> bool:

@@ -16,6 +16,7 @@ from . import earlier_levels
 from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
 from .codec import Uncertain
 from .command_state import CommandState
+from .on_end import is_timer
 from .record import AT_REST, TERMINAL, CommandRecord
 from .revival import may_be_revived
 from .state import OutboxState
@@ -55,6 +56,8 @@ class IncarnationStart(NamedTuple):
         """Whether an earlier incarnation may have executed the command, and its history does not show that yet."""
         if command.term >= self.term or command.state not in _MARKABLE or command.not_before_ns > self.time_ns:
             return False
+        if is_timer(command.resource, command.effect):
+            return False
         if any(before.state in AT_REST and row.time_ns > self.time_ns for before, row in pairwise(command.rows)):
             # The command was resolved or redriven in this incarnation. The token check below would miss that, because
             # such history rows carry the old attempt's token.
@@ -70,6 +73,7 @@ class IncarnationStart(NamedTuple):
             self.incarnation == FIRST_INCARNATION
             or command.state is not CommandState.COMMITTED
             or command.maybe_applied
+            or is_timer(command.resource, command.effect)
         ):
             return False
         is_active = any(each.token.incarnation == self.incarnation for each in state.tokens.values())

@@ -19,7 +19,7 @@ from ...base.tracing import current_trace
 from ...base.values import json_or_text
 from ...outbox.handlers import EffectContext
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
-from ...outbox.state.on_end import OnEnd
+from ...outbox.state.on_end import MACHINE, TIMER_PREFIX, OnEnd
 from ...outbox.state.record import CommandRecord
 from ...outbox.status import Finding, Health, HealthState, Paused, Severity
 from ...resources.python.generators import check_callable
@@ -201,6 +201,19 @@ class Outbox(OutboxResources):
         effect: Effect[P, Any] = Effect(
             name, resource, payload, result, retry=own, on_end=on_end, on_end_in_lane=on_end_in_lane
         )
+        self._add(effect)
+        return effect
+
+    def timer(self, command: type[P], *, name: str | None = None) -> Effect[P, None]:
+        """An effect without a handler, whose payload is a ``command`` of the state machine.
+
+        Enqueue it with ``not_before``, and the machine applies the payload exactly once, from that time on. A timer
+        that is due can arrive although it was cancelled. Waiting timers refer to ``name``, which defaults to the
+        class's name. They need feature level 7.
+        """
+        if not (name := name or getattr(command, "__name__", "")):
+            raise ConfigurationError(f"{command!r} has no name to give its timer", next_step="pass name=")
+        effect: Effect[P, None] = Effect(TIMER_PREFIX + name, MACHINE, command, None)
         self._add(effect)
         return effect
 

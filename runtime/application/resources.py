@@ -18,7 +18,7 @@ from ...base.times import Duration, duration_ns
 from ...outbox.dispatch.definition import Definition
 from ...outbox.resource import Guarantee, Resource
 from ...outbox.state.backlog_limits import Limits
-from ...outbox.state.on_end import MACHINE
+from ...outbox.state.on_end import MACHINE, is_timer
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.python.around import AroundHook
 from ...resources.python.runner import HandlerRunner
@@ -365,11 +365,17 @@ class OutboxResources:
             )
 
     def _machine_definition(self, extensions: Extensions, configuration: NodeConfiguration) -> dict[str, Definition]:
-        """The resource that gives endings to the state machine, if any effect needs it."""
+        """The resource that gives endings and timers to the state machine, if any effect needs it."""
         effects = [each for effects in self._effects.values() for each in effects.values()]
         to_command = {each.on_end.effect: each._to_machine for each in effects if each.on_end and each._to_machine}
-        if not to_command:
+        timers = {each.name: each._payloads.decode for each in effects if is_timer(each.resource, each.name)}
+        if not to_command and not timers:
             return {}
+        if extensions.machine is None and timers:
+            raise ConfigurationError(
+                "the outbox has a timer, and this node has no state machine",
+                next_step="pass the machine:  Node(settings, machine, outbox=outbox)",
+            )
         if extensions.machine is None:
             raise ConfigurationError(
                 f"the on_end of {', '.join(to_command)} is not an effect, and this node has no state machine",
@@ -377,9 +383,9 @@ class OutboxResources:
             )
         if MACHINE in self._attached or MACHINE in configuration.resources:
             raise ConfigurationError(
-                f"endings for the machine need the name {MACHINE!r}", next_step="rename your resource"
+                f"endings and timers for the machine need the name {MACHINE!r}", next_step="rename your resource"
             )
-        return {MACHINE: Definition(MachineResource(to_command, configuration.cluster.id), FOR_EVER)}
+        return {MACHINE: Definition(MachineResource(to_command | timers, configuration.cluster.id), FOR_EVER)}
 
     def _source_settings(self) -> dict[str, SourceSettings]:
         return {name: source_of(name, table) for name, table in self._sources.copy().items()}

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
-from ...outbox.state.on_end import MACHINE, is_follow_up_id
+from ...outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ...outbox.state.record import FINAL, TERMINAL, CommandRecord
 from .ending_entries import REDRIVEN
 from .ending_rows import DIGEST_BYTES, Ending
@@ -98,7 +98,8 @@ class KeptEndings:
         name = command.operation_id
         if name not in self._latest or not (ending := self.find(name, command.digest)):
             return None
-        if command.resource == MACHINE and ending.state is CommandState.SUCCEEDED:
+        is_delivered = command.resource == MACHINE and ending.state is CommandState.SUCCEEDED
+        if is_delivered or is_timer(command.resource, command.effect):
             return None  # The machine has gone back with the log.
         written_ns, window_ns = self._written_ns(name), self._machine.retention.age_limit_ns
         if ending.state in FINAL and window_ns and written_ns > ending.time_ns + window_ns:

@@ -3,6 +3,8 @@
 An ending is then an ordinary follow-up, and executing it means proposing a command of the machine. The resource is
 ``fenced``. An entry counts only in the term for which it was made. The machine remembers the follow-up's id together
 with its change, and forgets the id only when a leader has seen that the outbox will never send it again.
+
+A timer is a command of this resource too. Its payload is the machine's command.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guaran
 from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.follow_ups import follow_up_id_of
-from ....outbox.state.on_end import MACHINE, is_follow_up_id
+from ....outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ....outbox.state.record import TERMINAL
 from ....outbox.state.state import OutboxState
 from ....raft.core.entry import Entry, EntryKind
@@ -42,6 +44,7 @@ FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
 """An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""
 BATCH_LIMIT = 128
 _IF_REFUSED = "correct on_end, or correct apply under a new version of the machine"
+_IF_TIMER_REFUSED = "cancel the timer, or correct apply under a new version of the machine"
 _FORGOTTEN_AT_ONCE = 4 * BATCH_LIMIT
 _NEVER_AGAIN = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 _RESULT = b"null"
@@ -65,7 +68,7 @@ class Deliveries:
         for attempt, command in commands.items():
             origin = _origin_of(self.outbox, attempt) if self.loop.applier.cluster.level >= VERDICTS_LEVEL else ""
             entry = encode_envelope(
-                Delivery(attempt.operation_id, None, command, term, attempt.index, forget, attempt.effect, origin)
+                Delivery(_name_of(attempt), None, command, term, attempt.index, forget, attempt.effect, origin)
             )
             if refusal := self._refusal(term, attempt, entry):
                 sink.end([attempt], refusal)
@@ -76,8 +79,14 @@ class Deliveries:
 
     def _finished(self) -> list[str]:
         names = list(self.machine.ids.endings)  # A machine on disk may be adding to them on its thread.
-        known = ((name, self.outbox.commands.get(name)) for name in names)
-        return [name for name, each in known if each is None or each.state in _NEVER_AGAIN][:_FORGOTTEN_AT_ONCE]
+        return list(filter(self._is_finished, names))[:_FORGOTTEN_AT_ONCE]
+
+    def _is_finished(self, name: str) -> bool:
+        timer, _, position = name.rpartition("@")
+        command = self.outbox.commands.get(timer or name)
+        if command is None or command.state in _NEVER_AGAIN:
+            return True
+        return bool(timer) and position != str(command.lane_position)
 
     def _refusal(self, term: int, attempt: Attempt, entry: bytes) -> AttemptOutcome | None:
         # An earlier attempt's success may have been recorded meanwhile, and the machine may have forgotten the id.
@@ -87,10 +96,21 @@ class Deliveries:
         if len(entry) > (limit := self.loop.raft.options.entry_bytes_max):
             return again(f"the machine's command has {len(entry)} bytes; the limit is {limit} bytes")
         try:
+            if _is_timer(attempt):  # A leader of release 0.6.0 would let the machine forget its name too early.
+                self.require_level("a timer", VERDICTS_LEVEL)
             self.require_level("an ending for the state machine", MACHINES_LEVEL)
             return None if self.admits(entry) else BEHIND
         except FencepostError as error:
             return waits(f"{error.message}; {error.next_step}".removesuffix("; "))
+
+
+def _is_timer(attempt: Attempt) -> bool:
+    return is_timer(MACHINE, attempt.effect)
+
+
+def _name_of(attempt: Attempt) -> str:
+    """What the machine remembers. A timer's id can be used again after the retention, for a new timer."""
+    return f"{attempt.operation_id}@{attempt.index}" if _is_timer(attempt) else attempt.operation_id
 
 
 class _Ending(msgspec.Struct):
@@ -103,6 +123,8 @@ def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
 
     A command that is redriven and fails once more has a new ending, so those are counted.
     """
+    if _is_timer(attempt):
+        return "timer-" + hashlib.blake2b(attempt.operation_id.encode(), digest_size=16).hexdigest()
     ending, count = msgspec.json.decode(attempt.payload, type=_Ending), "0"
     if ending.state != CommandState.SUCCEEDED and (command := outbox.commands.get(ending.command_id)) is not None:
         names = [follow_up_id_of(outbox, command, row) for row in command.rows if row.state == ending.state]
@@ -131,7 +153,8 @@ class _Sink(ProposalSink):
             elif result.status == Status.ABANDONED:
                 self.end([key], again(f"apply raised {result.detail}; correct the program"))
             else:
-                self.end([key], again(f"the machine refused it: {result.detail}; {_IF_REFUSED}"))
+                remedy = _IF_TIMER_REFUSED if _is_timer(key) else _IF_REFUSED
+                self.end([key], again(f"the machine refused it: {result.detail}; {remedy}"))
 
     def refused(self, keys: Sequence[Attempt], code: str, leader: str) -> None:
         self.end(keys, BEHIND)
@@ -144,7 +167,7 @@ class _Sink(ProposalSink):
 
 
 class MachineResource(LocalFenceAdapter):
-    """``to_command`` has a function for each effect, which turns a follow-up's payload into the machine's command."""
+    """``to_command`` has a function for each effect, which turns a payload into the machine's command."""
 
     kind = MACHINE
     guarantee = Guarantee.FENCED
@@ -167,7 +190,7 @@ class MachineResource(LocalFenceAdapter):
     async def query(self, attempt: Attempt) -> Answered:
         """A leader has applied every entry of an earlier term that will ever commit, so the answer is final."""
         node = self.deliveries.loop
-        is_delivered = self.deliveries.machine.ids.endings.get(attempt.operation_id) == DELIVERED
+        is_delivered = self.deliveries.machine.ids.endings.get(_name_of(attempt)) == DELIVERED
         staged_index = node.raft.apply_reported if is_delivered else 0
         while node.applier.last_applied < staged_index:  # The entry could still be abandoned.
             if node.applier.stalled:
@@ -186,13 +209,14 @@ class MachineResource(LocalFenceAdapter):
         return [outcomes[each] for each in attempts]
 
     def _command_for(self, attempt: Attempt) -> bytes | AttemptOutcome:
-        if not is_follow_up_id(attempt.operation_id):
-            return failed("the state machine takes only the endings of commands", final=True)
+        if not is_follow_up_id(attempt.operation_id) and not _is_timer(attempt):
+            return failed("the state machine takes only the endings of commands, and timers", final=True)
         try:
             return checked(self.deliveries.machine.commands, self._to_command[attempt.effect](attempt.payload), "it")
         except Exception as error:  # Another version of the program may succeed, so the follow-up is retried.
             why = error.message if isinstance(error, FencepostError) else repr(error)
-            return again(f"on_end made no command for the machine: {short_text(why)}")
+            maker = "the timer" if _is_timer(attempt) else "on_end"
+            return again(f"{maker} made no command for the machine: {short_text(why)}")
 
     async def _deliver(self, term: int, commands: Mapping[Attempt, bytes]) -> _Outcomes:
         here, node = asyncio.get_running_loop(), self.deliveries.loop
