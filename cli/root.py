@@ -52,13 +52,15 @@ member = FencepostGroup(
 
 machine = FencepostGroup(
     "machine",
-    help="Inspect and repair an embedded state machine.",
+    help="Inspect, repair, import and export an embedded state machine.",
     examples=("fencepost machine status", "fencepost machine dismiss"),
     lazy={
         "status": ".commands.cluster.machine:status",
         "dismiss": ".commands.cluster.machine:dismiss",
         "upgrade": ".commands.cluster.machine:upgrade",
         "keep": ".commands.cluster.machine:keep",
+        "import": ".commands.cluster.machine_files:import_",
+        "export": ".commands.cluster.machine_files:export_",
     },
 )
 

@@ -1,4 +1,4 @@
-"""Creates a data directory from a saved snapshot.
+"""Creates a data directory from a saved snapshot, or from one that an import has made.
 
 Each node is restored separately from the same file, with the same state, configuration and incarnation and its own
 instance id. The incarnation is higher than the file's, so nodes and resources refuse survivors of the old cluster.
@@ -13,9 +13,13 @@ The new log is empty and continues after the snapshot, in its term and with no v
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
+
+import google_crc32c
 
 from ...base.drills import DRILL_ORIGIN
 from ...base.errors import ConfigurationError, DirectoryOccupied
@@ -48,7 +52,8 @@ from .files import BackupFile, BackupLabel, backup_contents, damaged
 
 _log = get_logger("fencepost.storage")
 
-_EMPTY = frozenset({LOCK, "lost+found"})
+WORK = "unfinished-import"
+_EMPTY = frozenset({LOCK, WORK, "lost+found"})
 _UNFINISHED = frozenset({RESTORING, LOG, SNAPSHOTS, BOOT, INSTANCES})
 """What an interrupted restore may leave."""
 
@@ -123,8 +128,6 @@ def restore_directory(
     DirectoryOccupied if the directory is not empty, DirectoryLocked, SnapshotDamaged, StorageFormatUnknown,
     StorageFull, StorageError, and any error from ``read_state``.
     """
-    root = Path(path).absolute()
-    disk = RealDisk() if disk is None else disk
     if node_id not in configuration.members:
         raise ConfigurationError(
             f"{node_id} is not a member of the restored cluster, {', '.join(configuration.members)}",
@@ -132,24 +135,100 @@ def restore_directory(
         )
     if incarnation <= file.label.incarnation:
         raise ConfigurationError(f"incarnation {incarnation} is not above that of the file, {file.label.incarnation}")
-    _refuse_occupied(disk, root)
-    make_root(disk, root)
-    lock = take_lock(disk, root)
-    try:
-        _refuse_occupied(disk, root)
-        identity = Identity(file.label.cluster_id, incarnation, node_id, entropy(16).hex(), configuration.voters)
-        identity = identity._replace(origin=(DRILL_ORIGIN if drill else "") + _origin(file.label))
-        snapshot = file.label.snapshot._replace(configuration=configuration)
+    with NewDirectory(path, disk, entropy) as new:
+        made = new.found(
+            file.label.snapshot._replace(configuration=configuration),
+            lambda: backup_contents(new.disk, file),  # Verifies the checksum.
+            cluster_id=file.label.cluster_id,
+            incarnation=incarnation,
+            node_id=node_id,
+            origin=(DRILL_ORIGIN if drill else "") + _origin(file.label),
+            read_state=read_state,
+            source=file.path,
+        )
+    _log.info("directory_restored", path=os.fspath(made.path), node=node_id, index=made.snapshot.last_index)
+    return made
+
+
+class NewDirectory(ExitStack):
+    """An empty or missing directory, in which a node is to begin with a snapshot. Raises DirectoryOccupied.
+
+    It is created and locked at its first use, and released when the context ends.
+    """
+
+    def __init__(
+        self, path: str | os.PathLike[str], disk: Disk | None = None, entropy: Callable[[int], bytes] = os.urandom
+    ) -> None:
+        super().__init__()
+        self.disk = RealDisk() if disk is None else disk
+        self._root, self._entropy, self._is_claimed = Path(path).absolute(), entropy, False
+        _refuse_occupied(self.disk, self._root)
+
+    def _claim(self) -> None:
+        if not self._is_claimed:
+            make_root(self.disk, self._root)
+            self.callback(take_lock(self.disk, self._root).release)
+            _refuse_occupied(self.disk, self._root)
+            _clear(self.disk, self._root)
+            self._is_claimed = True
+            self._remove_work()
+            self.callback(self._remove_work)
+
+    def work_folder(self) -> Path:
+        """Room for preparing the snapshot, on the volume that must hold it anyway. No node starts while it exists."""
+        self._claim()
+        with disk_errors("making", self._root / WORK):
+            if not is_directory(self.disk, self._root / WORK):
+                (self._root / WORK).mkdir(0o700)
+        return self._root / WORK
+
+    def _remove_work(self) -> None:
+        if is_directory(self.disk, self._root / WORK):
+            with disk_errors("clearing", self._root / WORK):
+                shutil.rmtree(self._root / WORK)
+                self.disk.sync_directory(self._root)
+
+    def found(
+        self,
+        snapshot: Snapshot,
+        contents: Callable[[], Iterator[bytes]],
+        *,
+        cluster_id: str,
+        incarnation: int,
+        node_id: str,
+        origin: str,
+        read_state: Callable[[Iterator[bytes]], object],
+        source: Path | None = None,
+    ) -> Restored:
+        """``source`` is the backup that has the contents. Without one, they are read twice, first to measure them."""
+        self._claim()
+        disk, root = self.disk, self._root
+        identity = Identity(cluster_id, incarnation, node_id, self._entropy(16).hex(), snapshot.configuration.voters)
+        identity = identity._replace(origin=origin)
+        label = snapshot if source else _measured(snapshot, contents())
 
         def fill() -> None:
-            _write_snapshot(disk, root, file, identity, snapshot, read_state)
+            draft = Draft(disk, root / SNAPSHOTS / WRITING, label, identity.owner)
+            receiver = SnapshotReceiver(draft, VolumeFiles(disk, root / SNAPSHOTS))
+            for part in contents():
+                receiver.append(part)
+            if not receiver.complete:
+                raise damaged(source or root / WORK, "its contents do not match its header")
+            written = draft.publish()
+            self._remove_work()
+            # Read the copy back: the disk may have corrupted it.
+            verify(disk, written)
+            read_state(verified(disk, written))
 
-        _clear(disk, root)
-        format_directory(disk, root, identity, entropy, marker=RESTORING, fill=fill)
-    finally:
-        lock.release()
-    _log.info("directory_restored", path=os.fspath(root), node=node_id, index=snapshot.last_index)
-    return Restored(root, identity, snapshot)
+        format_directory(disk, root, identity, self._entropy, marker=RESTORING, fill=fill)
+        return Restored(root, identity, label)
+
+
+def _measured(snapshot: Snapshot, contents: Iterator[bytes]) -> Snapshot:
+    size_bytes = checksum = 0
+    for part in contents:
+        size_bytes, checksum = size_bytes + len(part), google_crc32c.extend(checksum, part)
+    return snapshot._replace(size_bytes=size_bytes, checksum=checksum)
 
 
 def _origin(label: BackupLabel) -> str:
@@ -182,23 +261,3 @@ def _clear(disk: Disk, root: Path) -> None:
                 for name in sorted(disk.list_directory(root / folder)):
                     disk.unlink(root / folder / name)
                 disk.sync_directory(root / folder)
-
-
-def _write_snapshot(
-    disk: Disk,
-    root: Path,
-    file: BackupFile,
-    identity: Identity,
-    snapshot: Snapshot,
-    read_state: Callable[[Iterator[bytes]], object],
-) -> None:
-    draft = Draft(disk, root / SNAPSHOTS / WRITING, snapshot, identity.owner)
-    receiver = SnapshotReceiver(draft, VolumeFiles(disk, root / SNAPSHOTS))
-    for part in backup_contents(disk, file):  # Verifies the checksum.
-        receiver.append(part)
-    if not receiver.complete:
-        raise damaged(file.path, "its contents do not match its header")
-    written = draft.publish()
-    # Read the copy back: the disk may have corrupted it.
-    verify(disk, written)
-    read_state(verified(disk, written))

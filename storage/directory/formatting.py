@@ -143,7 +143,8 @@ def refuse_unfinished(disk: Disk, root: Path) -> None:
     if RESTORING in names and IDENTITY not in names:
         raise DirectoryUnfinished(
             f"a restore into {root} was interrupted",
-            next_step=f"run it again with the same options:  fencepost snapshot restore FILE {root}",
+            next_step="if it was an import, repeat that; otherwise "
+            f"run it again with the same options:  fencepost snapshot restore FILE {root}",
         )
 
 

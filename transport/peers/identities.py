@@ -28,7 +28,7 @@ from ...raft.core.level import LevelUnsupported, check_supported
 from ..connection import FramedConnection
 from ..wire.codec import Hello, Welcome
 from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome, hello_to_peer
-from ..wire.history import History
+from ..wire.history import History, check_imported
 
 _log = get_logger("fencepost.transport")
 
@@ -130,6 +130,9 @@ class PeerIdentities:
 
     def _admit(self, peer: Hello | Welcome, *, dialled: bool) -> None:
         self.history.check_origin(peer.node_id, peer.origin)
+        own = self.history.origin
+        check_imported(peer.node_id, peer.origin, own, is_founder=bool(peer.bootstrap_digest))
+        check_imported(self._node.node_id, own, peer.origin, is_founder=bool(self._node.bootstrap_voters))
         if is_drill(self.history.origin) and not peer.drills:
             raise HandshakeRefused(
                 f"this is a drill, and the version of node {peer.node_id} would use its resources without permission",

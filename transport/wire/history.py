@@ -3,9 +3,9 @@
 Raft assumes that two logs with the same index and term hold the same entry. Nodes that were founded, restored or
 recovered separately use the same indexes and terms for other entries, so they must never exchange a message.
 
-**Origin.** Each data directory records the founding, backup or forced recovery that its log comes from, and nodes of
-different origins refuse each other. A node without an origin, because it is new or comes from an older version, takes
-that of the first member that it meets.
+**Origin.** Each data directory records the founding, import, backup or forced recovery that its log comes from. Nodes
+of different origins refuse each other. A node without an origin, because it is new or comes from an older version,
+takes that of the first member that it meets.
 
 **Exclusion.** Refusing a wiped node is not enough, because a majority of wiped nodes would elect each other. So a node
 that a member knows under another instance excludes itself: it never votes, leads or connects again. This is stored in
@@ -39,11 +39,25 @@ _log = get_logger("fencepost.transport")
 _CONFLICTS = (BootstrapMismatch, HistoryConflict, IncarnationMismatch, InstanceChanged)
 _NEXT_STEP = "fencepost explain HISTORY_CONFLICT"
 _FOUNDED_ON = " on "
+_IMPORT = "import of the database "
 
 
 def founder_name(node_id: str, instance_id: str, now_ns: int) -> str:
     """Name a founding. Its time tells operators and nodes which of two foundings came first."""
     return f"{node_id}/{instance_id}{_FOUNDED_ON}{datetime.fromtimestamp(now_ns // SECOND, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def import_origin(sha256: str) -> str:
+    """Name an import by its file, so that nodes that were given different files refuse each other."""
+    return f"{_IMPORT}{sha256[:32]}"
+
+
+def check_imported(node_id: str, origin: str, other_origin: str, *, is_founder: bool) -> None:
+    """An empty founder must not meet an imported one. With other empty ones, it could begin a second history."""
+    if is_founder and not origin and other_origin.startswith(_IMPORT):
+        raise HistoryConflict(
+            f"node {node_id} was founded empty, but its cluster comes from the {other_origin}", next_step=_NEXT_STEP
+        )
 
 
 def _founded_on(origin: str) -> str:

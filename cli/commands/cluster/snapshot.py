@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import shlex
 import sys
 from contextlib import closing, redirect_stdout, suppress
+from functools import reduce
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, cast
 
 import click
 
+from ....base.errors import ConfigurationError
+from ....runtime.embedding.sqlite.preparing import OnConnect
+from ....runtime.embedding.sqlite.transfer.backups import check_database
 from ....storage.backup.files import BackupFile, BackupLabel, verified_backup
 from ....storage.backup.paths import BackupWriter, is_stream, open_backup, open_stream, sync_if_regular
 from ....storage.backup.restore import drill_configuration, restore_directory, restored_configuration
@@ -27,6 +32,31 @@ from .init import parse_nodes
 SAVE_TIMEOUT_S = 30.0
 """The timeout for each call to the node. Saving a large snapshot takes many calls."""
 _APPLICATION = "the application's own: {size_bytes:,} bytes"
+_CHECKED = {
+    (True, False): "passes the integrity check",
+    (True, True): "passes the integrity check, as far as it could be checked",
+    (False, True): "not checked",
+}
+
+on_connect_option = click.option(
+    "--on-connect", metavar="MODULE:NAME", help="The program's on_connect, if the schema needs what that adds."
+)
+
+
+def load_on_connect(target: str | None) -> OnConnect | None:
+    """Import ``module:name``, also from the current directory."""
+    if target is None:
+        return None
+    module, _, name = target.partition(":")
+    sys.path.insert(0, os.getcwd())
+    try:
+        hook: Any = reduce(getattr, name.split("."), importlib.import_module(module))
+    except Exception as error:
+        raise ConfigurationError(
+            f"{target} cannot be imported: {type(error).__name__}: {error}",
+            next_step="write it like shop.database:on_connect, and check the current directory and PYTHONPATH",
+        ) from error
+    return cast("OnConnect", hook)
 
 
 # -- save -------------------------------------------------------------------------------------------
@@ -116,7 +146,7 @@ def _save_offline(session: Session, target: Path | IO[bytes], data_dir: Path, fo
     return saved
 
 
-def _open(file: str) -> tuple[Disk, BackupFile]:
+def open_saved(file: str) -> tuple[Disk, BackupFile]:
     """Open a backup file, or standard input for ``-``. It stays open until the subcommand ends."""
     source = _not_a_terminal(sys.stdin.buffer, "< FILE") if file == "-" else Path(file)
     return click.get_current_context().with_resource(open_backup(source))
@@ -156,25 +186,33 @@ _COLUMNS: Columns = [
 @subcommand(
     examples=("fencepost snapshot inspect backup.snapshot", "fencepost snapshot inspect backup.snapshot -o json"),
     short_help="Check a saved snapshot, and show what is in it.",
-    help="Verify a saved snapshot, and show its cluster, time, members and command counts. The state of an "
-    "application's own state machine is checksummed but not interpreted. FILE may be a pipe, or - for standard "
+    help="Verify a saved snapshot, and show its cluster, time, members and command counts. The database of a "
+    "SqliteMachine gets SQLite's integrity check, for which a large one is copied to TMPDIR or beside FILE. Other "
+    "machines' states are only checksummed. FILE may be a pipe, or - for standard "
     "input. Exit code 8 if the file is damaged.",
 )
 @click.argument("file", metavar="FILE", type=click.Path())
-def inspect(session: Session, file: str) -> None:
-    disk, found = _open(file)
+@on_connect_option
+def inspect(session: Session, file: str, on_connect: str | None) -> None:
+    hook = load_on_connect(on_connect)
+    disk, found = open_saved(file)
     machine, application = read_contents(verified_backup(disk, found), found.label.snapshot.last_index)
     commands = counts_of(machine)
+    database = check_database(disk, found, hook) if application.summary else None
+    for note in database.notes if database else ():
+        session.render.warning(note)
     body = {
         **backup_json(found.path, found.label),
-        "verified": True,
+        "verified": database is None or database.is_checked,
         "commands": commands,
         "state_machine": application.summary,
+        "database": database and {"checked": database.is_checked, "unchecked": database.notes},
     }
     columns: Columns = [
         *_COLUMNS,
         "verified",
         Column.fixed("state machine", application.summary and _APPLICATION.format(**application.summary)),
+        Column.fixed("database", database and _CHECKED[database.is_checked, bool(database.notes)]),
         *(Column.fixed(f"commands of {name}", _tally(counts)) for name, counts in commands.items()),
     ]
     session.render.show(
@@ -217,7 +255,7 @@ def restore(
     drill: bool,
 ) -> None:
     session.log_to_stderr("warning")
-    disk, found = _open(file)
+    disk, found = open_saved(file)
     members = None if nodes is None else parse_nodes(nodes)
     configuration = (drill_configuration if drill else restored_configuration)(
         found.label.snapshot.configuration, members

@@ -50,7 +50,7 @@ def check_header(path: Path) -> None:
     if int.from_bytes(header[68:72]) != APPLICATION_ID:
         raise StateMismatch(
             f"{path} is a database that no SqliteMachine has made; nothing was changed",
-            next_step="give the machine a new path, and bring existing rows in by proposing commands",
+            next_step="give the machine a new path, and bring these rows in with  fencepost machine import",
         )
     if (found := int.from_bytes(header[60:64])) != FORMAT:
         raise format_unknown(path, f"it has format {found}")

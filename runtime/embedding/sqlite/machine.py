@@ -24,7 +24,7 @@ from .writer import Writer
 C = TypeVar("C")
 R = TypeVar("R")
 
-_CREATE = (
+OWN_TABLES = (
     f"PRAGMA application_id = {files.APPLICATION_ID}",
     f"PRAGMA user_version = {files.FORMAT}",
     "CREATE TABLE _fencepost_bookmarks (log_index INTEGER PRIMARY KEY, bookmark BLOB NOT NULL)",
@@ -138,9 +138,11 @@ class SqliteMachine(DiskStateMachine[C, R]):
             db.dispose()
         for version, stored in versions[: len(self._steps)]:
             if stored != self._fingerprint(version):
+                imported = " (after fencepost machine import, what --schema writes)" if version == 1 else ""
                 raise ConfigurationError(
                     f"the {_name_of(version)} of {self} is not the one that the state was made with",
-                    next_step="put the earlier SQL back, and append the change to migrations; nothing was changed",
+                    next_step=f"put the earlier SQL back{imported}, and append the change to migrations; "
+                    "nothing was changed",
                 )
         return bookmarks
 
@@ -152,7 +154,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         files.write(draft, ())
         with closing(Database(draft, on_connect=self._on_connect)) as database:
             database.writer.begin()
-            for statement in _CREATE:
+            for statement in OWN_TABLES:
                 database.writer.own(statement)
             try:
                 self._take_step(database.writer, context := ApplyContext(0, 0, 0))

@@ -35,9 +35,14 @@ def refused(what: str, why: str) -> sqlite3.NotSupportedError:
     return sqlite3.NotSupportedError(f"{what} is not allowed in a SqliteMachine: {why}")
 
 
+def written_tokens(sql: str) -> list[str]:
+    """Without comments and semicolons."""
+    return [token for token in _TOKEN.findall(sql) if token not in ("", ";")]
+
+
 def _tokens(sql: str) -> list[str]:
-    """Without comments and semicolons. Words are in upper case, unless they are quoted."""
-    return [token if token[0] in "'\"`[" else token.upper() for token in _TOKEN.findall(sql) if token not in ("", ";")]
+    """Words are in upper case, unless they are quoted."""
+    return [token if token[0] in "'\"`[" else token.upper() for token in written_tokens(sql)]
 
 
 def _words(tokens: list[str]) -> str:
@@ -94,5 +99,5 @@ def inserted_table(statement: str) -> str | None:
     if tokens[0] not in ("INSERT", "REPLACE") or " DO UPDATE " in _words(tokens):
         return None
     at = tokens.index("INTO") + 1
-    written = [token for token in _TOKEN.findall(statement) if token not in ("", ";")]
+    written = written_tokens(statement)
     return str(written[at + 2 if tokens[at + 1] == "." else at])

@@ -1,0 +1,114 @@
+"""Runs SQLite's ``integrity_check``, and tells damage from what the application or another SQLite can cause."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from contextlib import closing
+from dataclasses import dataclass, field
+
+from ..failures import code_of
+from ..tables import quoted
+from .plain import PlainDatabase
+
+DAMAGE_LISTED_MAX = 10
+HEADER_BYTES = 100
+MAGIC = b"SQLite format 3\0"
+
+_ABOUT_INDEX = re.compile(r"(?:missing from|entries in|non-unique entry in) index (.+)|index (.+?) stores an imprecise")
+_EXPRESSION, _VIRTUAL_COLUMN = -2, 2
+
+
+@dataclass(slots=True)
+class Integrity:
+    damage: list[str] = field(default_factory=list)
+    unchecked: list[str] = field(default_factory=list)
+    """Sentences about what could not be checked, or is no damage."""
+    stale: set[str] = field(default_factory=set)
+    """The indexes whose keys this SQLite, or this program, computes differently."""
+
+
+def check_integrity(db: PlainDatabase, header: bytes) -> Integrity:
+    """``header`` is the start of the file. Raises sqlite3.Error if the check itself fails."""
+    found = Integrity()
+    number = int.from_bytes(header[96:100])
+    writer = (number // 1_000_000, number // 1000 % 1000, number % 1000)
+    if not header.startswith(MAGIC):
+        return Integrity(["it is not an SQLite database"])
+    try:
+        try:
+            db.stand_ins.retrying(lambda: _run(db, "integrity_check", found, writer))
+        except sqlite3.Error as error:
+            if not _is_about_meaning(error):
+                raise
+            found.unchecked.append(f"the indexes were not compared with their tables: {error}")
+            db.stand_ins.retrying(lambda: _run(db, "quick_check", found, writer))
+    except sqlite3.Error as error:
+        is_newer = writer > sqlite3.sqlite_version_info and re.search(
+            "schema.*(syntax error|unknown table)", str(error)
+        )
+        if is_newer or _is_about_meaning(error):
+            found.unchecked.append(f"SQLite {sqlite3.sqlite_version} cannot check the database: {error}")
+        elif code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            found.damage.append(str(error))
+        else:
+            raise
+    found.unchecked = list(dict.fromkeys(found.unchecked))
+    return found
+
+
+def _is_about_meaning(error: sqlite3.Error) -> bool:
+    """An expression can fail in another SQLite, and a full-text index can lack its tokenizer or be out of step."""
+    if str(error).startswith("unsupported file format"):
+        return False
+    return code_of(error) == sqlite3.SQLITE_ERROR or error.sqlite_errorcode == sqlite3.SQLITE_CORRUPT_VTAB
+
+
+def _run(db: PlainDatabase, pragma: str, found: Integrity, writer: tuple[int, int, int]) -> None:
+    computed, collated, generated = _computed_parts(db)
+    unknown = set()
+    # An index that cannot be checked gives a line for each row, so SQLite must not stop at some number of lines.
+    with closing(db.execute(f"PRAGMA {pragma}({2**31 - 1})")) as lines:
+        for (line,) in lines:
+            index = (about[1] or about[2]) if (about := _ABOUT_INDEX.search(line)) else None
+            if line == "ok":
+                continue
+            if index in collated or (index in computed and db.stand_ins.called):
+                unknown.add(f"index {index}")
+            elif index is not None and index in computed and writer != sqlite3.sqlite_version_info:
+                found.stale.add(index)
+            elif "PRIMARY KEY order for " in line and (name := line.partition(" order for ")[2]) in collated:
+                unknown.add(f"the order of {name}")
+            elif " value in " in line and (name := line.partition(" value in ")[2]) in generated:
+                unknown.add(f"column {name}")
+            elif re.match("(malformed|unable to validate the) inverted index", line):
+                found.unchecked.append(f"a full-text index may be out of step with its rows: {line}")
+            else:
+                found.damage += [part for part in line.splitlines() if not part.startswith("***")]
+                if len(found.damage) >= DAMAGE_LISTED_MAX:
+                    del found.damage[DAMAGE_LISTED_MAX:]
+                    break
+    if unknown:
+        needed = ", ".join(db.stand_ins.names) or "the SQLite that wrote the file"
+        found.unchecked.append(f"{', '.join(sorted(unknown))} cannot be checked without {needed}")
+    for index in sorted(found.stale):
+        found.unchecked.append(
+            f"index {index} cannot be checked: SQLite {'.'.join(map(str, writer))} has built it, and "
+            f"{sqlite3.sqlite_version} computes other keys"
+        )
+
+
+def _computed_parts(db: PlainDatabase) -> tuple[set[str], set[str], set[str]]:
+    """The indexes with computed keys; the indexes and tables in an order of the program's; the computed columns."""
+    computed, collated, generated = set(), set(), set()
+    for (table,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage").fetchall():
+        columns = db.execute(f"PRAGMA table_xinfo({quoted(table)})").fetchall()
+        virtual = {column[0] for column in columns if column[6] == _VIRTUAL_COLUMN}
+        generated |= {f"{table}.{columns[number][1]}" for number in virtual}
+        for _, index, _, origin, is_partial in db.execute(f"PRAGMA index_list({quoted(table)})").fetchall():
+            parts = db.execute(f"PRAGMA index_xinfo({quoted(index)})").fetchall()
+            if is_partial or any(part[1] == _EXPRESSION or part[1] in virtual for part in parts):
+                computed.add(index)
+            if any(f"the collation {part[4]}".lower() in map(str.lower, db.stand_ins.names) for part in parts):
+                collated |= {index, table} if origin == "pk" else {index}
+    return computed, collated, generated

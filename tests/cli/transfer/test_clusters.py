@@ -1,0 +1,138 @@
+"""A cluster that begins with an import, also in careless hands, and what an export gives back."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+
+import pytest
+
+from fencepost import ConfigurationError
+from fencepost.base.errors import StateMismatch
+
+from ...waiting import eventually_async
+from .support import SHOP, cli, cli_beside, cluster_of, contents, database, dry_run, found, import_node, rows, select
+
+pytestmark = pytest.mark.slow
+ITEMS = "SELECT rowid, name FROM items ORDER BY 1"
+IMPORTED = [(2, "tea"), (3, "café")]
+
+
+async def export(cluster, path, *more) -> None:
+    await cli_beside("machine", "export", path, "--endpoints", ",".join(cluster.endpoints), *more)
+
+
+async def conflicts_of(cluster, name: str) -> str:
+    async def look():
+        words = "status", "--endpoints", cluster.settings_of(name).client, "-o", "json"
+        output = await cli_beside(*words, exits=None)
+        return ("comes from the import" in output or "incarnation 1" in output) and output
+
+    return await eventually_async(look, what="the conflict")
+
+
+async def test_the_printed_commands_lead_to_three_nodes_that_migrate_and_take_a_fourth(tmp_path):
+    file, migration = database(tmp_path / "a.db"), "ALTER TABLE items ADD COLUMN price DEFAULT 5"
+    cluster = cluster_of("", tmp_path, 3, {"bootstrap": False})
+    printed = import_node(cluster, "n1", file).replace("DIR-of-", f"{tmp_path}/")
+    for line in printed.replace("schema.sql", f"{tmp_path}/schema.sql").splitlines():
+        if line.startswith("  fencepost "):
+            cli(*shlex.split(line)[1:])
+    cluster._machine = cluster_of((tmp_path / "schema.sql").read_text(), tmp_path, migrations=[migration])._machine
+    async with cluster:
+        await cluster.nodes["n2"].propose("INSERT INTO items (name) VALUES ('milk')")
+        assert "join=True and incarnation=2" in printed
+        cluster._settings["incarnation"] = 2
+        await cluster.nodes["n1"].add_member("n4", await cluster.start_new("n4"))
+        await cluster.restart("n3")
+        for node in cluster.nodes.values():
+            assert await rows(node, ITEMS) == [*IMPORTED, (4, "milk")]
+            assert await rows(node, "SELECT price, added > '2024' FROM items WHERE rowid = 4") == [(5, 1)]
+
+
+@pytest.mark.parametrize(
+    "pragma",
+    ["page_size = 4096", "page_size = 512", "page_size = 65536", "encoding = 'UTF-16be'", "auto_vacuum = FULL"],
+)
+async def test_an_export_equals_the_original_after_the_same_changes(tmp_path, pragma):
+    file, out = database(tmp_path / "a.db", f"PRAGMA {pragma}; {SHOP}"), tmp_path / "out.db"
+    found(database(shutil.copy(file, tmp_path / "analyzed.db"), "ANALYZE"), tmp_path / "n1")
+    async with cluster_of(dry_run(file)["schema"], tmp_path) as cluster:
+        await export(cluster, out)
+        assert contents(out) == contents(file)
+        await cluster.nodes["n1"].propose(change := "INSERT INTO items VALUES ('öl', 4)")
+        await cluster.restart()
+        await export(cluster, out, "--force")
+    assert contents(out) == contents(database(file, change))
+    assert select(tmp_path / "n1.state", "PRAGMA auto_vacuum") == [(2,)]
+    assert b"gone" in file.read_bytes().replace(b"\0", b"")
+    assert b"gone" not in (tmp_path / "n1.state").read_bytes().replace(b"\0", b"")
+    assert dry_run(out)["findings"] == []
+    assert not list(tmp_path.glob("fencepost-*"))
+
+
+async def test_a_backup_of_an_imported_cluster_is_inspected_exported_and_restored(tmp_path):
+    file, saved = database(tmp_path / "a.db"), tmp_path / "saved"
+    found(file, tmp_path / "n1")
+    async with cluster_of(schema := dry_run(file)["schema"], tmp_path) as cluster:
+        await cluster.nodes["n1"].backup(saved)
+    assert json.loads(cli("snapshot", "inspect", saved, "-o", "json"))["database"] == {"checked": True, "unchecked": []}
+    cli("machine", "export", tmp_path / "out.db", "--backup", "-", input=saved.read_bytes())
+    assert contents(tmp_path / "out.db") == contents(file)
+    cli("snapshot", "restore", saved, tmp_path / "again" / "n1")
+    async with cluster_of(schema, tmp_path / "again") as cluster:
+        assert await rows(cluster.nodes["n1"], ITEMS) == IMPORTED
+
+
+async def test_a_node_with_another_file_stays_out_until_it_is_imported_again(tmp_path):
+    file, other = database(tmp_path / "a.db"), database(tmp_path / "b.db", f"{SHOP} DELETE FROM items")
+    cluster = cluster_of(dry_run(file)["schema"], tmp_path, 3)
+    for name, each in {"n1": file, "n2": file, "n3": other}.items():
+        import_node(cluster, name, each)
+    async with cluster:
+        await cluster.nodes["n1"].propose("DELETE FROM notes")
+        assert dry_run(other)["sha256"][:32] in await conflicts_of(cluster, "n1")
+        assert cluster.nodes["n3"].status.leader == ""
+        await start_over(cluster, file, "n3")
+
+
+@pytest.mark.parametrize("incarnation", [1, 2])
+async def test_empty_founders_never_join_an_imported_node(tmp_path, incarnation):
+    file = database(tmp_path / "a.db")
+    cluster = cluster_of(dry_run(file)["schema"], tmp_path, 3, {"incarnation": incarnation})
+    import_node(cluster, "n1", file)
+    try:
+        await cluster.start("n2", "n3")
+        await cluster.nodes["n2"].propose("INSERT INTO notes VALUES ('wrong')")
+        await cluster.start("n1")
+        await conflicts_of(cluster, "n1")
+        assert cluster.nodes["n1"].status.leader == ""
+        await start_over(cluster, file, "n2", "n3")
+    finally:
+        await cluster.close()
+
+
+async def start_over(cluster, file, *names: str) -> None:
+    await cluster.stop(*names, hand_over=False)
+    for name in names:
+        shutil.rmtree(cluster.folder / name)
+        for path in cluster.folder.glob(f"{name}.state*"):
+            path.unlink()
+        import_node(cluster, name, file)
+    await cluster.start()
+    for node in cluster.nodes.values():
+        assert await rows(node, ITEMS) == IMPORTED
+
+
+async def test_another_schema_or_the_originals_path_is_refused_with_the_remedy(tmp_path):
+    found(file := database(tmp_path / "a.db"), tmp_path / "n1")
+    with pytest.raises(ConfigurationError) as raised:
+        await cluster_of("CREATE TABLE items (name)", tmp_path).__aenter__()
+    assert "fencepost machine import" in raised.value.next_step
+    async with cluster_of(schema := dry_run(file)["schema"], tmp_path) as cluster:
+        assert await rows(cluster.nodes["n1"], ITEMS) == IMPORTED
+    shutil.copy(file, tmp_path / "n1.state")
+    with pytest.raises(StateMismatch) as mismatch:
+        await cluster_of(schema, tmp_path).__aenter__()
+    assert "fencepost machine import" in mismatch.value.next_step
