@@ -202,7 +202,8 @@ class Mistakes:
             programs.kill(*restarted)
             with closing(sqlite3.connect(programs.state_folder(node) / store.FILE)) as db, db:
                 db.execute(_ALTERATIONS[row])
-            if restarted:
+            if restarted:  # Without the checksums of its pages, only the scan can find the row.
+                (programs.state_folder(node) / f"{store.FILE}-sums").unlink(missing_ok=True)
                 await programs.launch(node)
             self._clients.may_write.set()
             await self._goes_on()

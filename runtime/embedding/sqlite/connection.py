@@ -204,7 +204,8 @@ class Connection(sqlite3.Connection):
     def _local_failure(self, error: Exception) -> Exception:
         if code_of(error) == sqlite3.SQLITE_READONLY:
             return refused("writing in a query", "propose a command instead")
-        return storage_failure(error, self.path)
+        self.failure = storage_failure(error, self.path)  # The query may catch it, and the node must know of damage.
+        return self.failure
 
     def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
         return False

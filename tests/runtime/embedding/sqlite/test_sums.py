@@ -1,0 +1,212 @@
+"""The checksums of pages find any damage, and raise no false alarm."""
+
+from __future__ import annotations
+
+import random
+import sqlite3
+from contextlib import ExitStack, closing, suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from fencepost import ConfigurationError
+from fencepost.base.errors import StorageCorrupt
+from fencepost.runtime.embedding.hosts.disk.bookmarks import CopyDamaged, StateDamaged
+from fencepost.runtime.embedding.sqlite import database, files
+
+from ..damage import PAGE, contents, flip, zero
+from .support import CONTEXT, SCHEMA, add, column, make, numbers, opened, slices
+
+FILL = f"{numbers(60)} INSERT INTO t SELECT i, printf('row-%d-%.*c', i, 300, 'x') FROM n"
+INDEXES = count(1)
+
+
+def commit(machine, *commands):
+    """Each batch has its own bookmark, as on a node."""
+    for command in commands:
+        machine.apply(CONTEXT, command)
+    machine.commit(index := next(INDEXES), b"%d" % index, index)
+
+
+def copy_of(machine):
+    with machine.snapshot() as chunks:
+        return b"".join(chunks)
+
+
+@pytest.fixture
+def path(tmp_path):
+    with opened(tmp_path / "db", f"{SCHEMA} CREATE INDEX by_v ON t (v)") as machine:
+        commit(machine, FILL)
+    return tmp_path / "db"
+
+
+def reopened(path, **options):
+    return opened(path, f"{SCHEMA} CREATE INDEX by_v ON t (v)", **options)
+
+
+@pytest.mark.parametrize("read", [copy_of, slices])
+def test_a_copy_or_a_scan_finds_a_flipped_bit_in_any_page(path, read):
+    with reopened(path) as machine:
+        for offset in range(200, path.stat().st_size, PAGE + 1):
+            flip(path, offset)
+            with pytest.raises(StateDamaged, match=f"page {offset // PAGE + 1} "):
+                read(machine)
+            flip(path, offset)
+        read(machine)
+
+
+def test_a_scan_goes_through_a_large_file_once_in_each_pass(path, monkeypatch):
+    monkeypatch.setattr(database, "SCRUB_BYTES", 4 * PAGE)
+    monkeypatch.setattr("fencepost.runtime.embedding.sqlite.sums.CHUNK_BYTES", PAGE)
+    flip(path, path.stat().st_size - 1)
+    with reopened(path) as machine, pytest.raises(StateDamaged, match="checksum"):
+        [machine._scan("none", b"\0") for _ in range(path.stat().st_size // PAGE // 4)]
+
+
+def test_damage_is_remembered_until_the_whole_file_passes(path, monkeypatch):
+    monkeypatch.setattr(database, "SCRUB_BYTES", 0)
+    flip(path, offset := contents(path).rindex(b"row-30-"))
+    with reopened(path) as machine:
+        machine._mark_damaged()
+    for _ in range(2):
+        with pytest.raises(StateDamaged, match="checksum"), reopened(path):
+            pass
+    flip(path, offset)
+    with reopened(path):
+        assert not files.mark_of(path).exists()
+
+
+@pytest.mark.parametrize("page", [0, 3, 7])
+def test_a_copy_replaces_a_file_that_cannot_be_opened(path, page):
+    with reopened(path) as machine:
+        copy = copy_of(machine)
+    zero(path, page * PAGE)
+    with closing(make(path, f"{SCHEMA} CREATE INDEX by_v ON t (v)")) as machine:
+        with pytest.raises(StateDamaged):
+            machine.open()
+        machine._mark_damaged()
+        machine.restore([copy], 1, b"copied")
+        assert (len(column(machine)), files.mark_of(path).exists()) == (60, False)
+
+
+def test_what_was_never_a_machine_is_not_up_for_repair(tmp_path):
+    (path := tmp_path / "notes.txt").write_text("precious " * 100)
+    with pytest.raises(StorageCorrupt) as raised, opened(path):
+        pass
+    assert not isinstance(raised.value, StateDamaged)
+
+
+def test_a_file_without_checksums_is_checked_as_a_whole(path):
+    files.sums_of(path).unlink()
+    zero(path, contents(path).index(b"row-30-"))
+    for _ in range(2):
+        with pytest.raises(StateDamaged), reopened(path):
+            pass
+
+
+def test_a_damaged_copy_replaces_nothing(path):
+    with reopened(path) as machine:
+        copy = copy_of(machine)
+        commit(machine, add(100))
+        at = copy.index(b"row-30-") // PAGE * PAGE
+        with pytest.raises(CopyDamaged):
+            machine.restore([copy[:at] + bytes(PAGE) + copy[at + PAGE :]], 1, b"")
+        assert len(column(machine)) == 61
+
+
+def test_a_view_fails_even_if_its_query_catches_the_damage(path):
+    with reopened(path) as machine:
+        zero(path, contents(path).index(b"row-30-"))
+        with pytest.raises(StateDamaged), machine.view() as db, pytest.raises(StorageCorrupt):
+            db.execute("SELECT count(*) FROM t NOT INDEXED UNION ALL SELECT count(v) FROM t WHERE v > ''").fetchall()
+
+
+def test_the_remedy_for_an_edited_file_works(path):
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute("UPDATE t SET v = replace(v, 'x', 'y') WHERE k = 1")
+    with pytest.raises(StateDamaged) as raised, reopened(path):
+        pass
+    files.mark_of(path).touch()
+    (path.parent / raised.value.next_step.rpartition(" ")[2]).unlink()
+    with reopened(path) as machine:
+        assert column(machine, "SELECT k FROM t WHERE v LIKE '%y'") == [1]
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(1, 40))])
+def test_no_false_alarm_after_views_crashes_old_files_and_other_programs(tmp_path, monkeypatch, seed):
+    monkeypatch.setattr(database, "WAL_BYTES", 100_000)
+    monkeypatch.setattr(database, "READER_WAIT_S", 0)
+    draw, path, crash = random.Random(seed), tmp_path / "db", tmp_path / "crash"
+    for _ in range(3):
+        with opened(path) as machine, ExitStack() as others:
+            for _ in range(25):
+                commit(machine, *(add(draw.randrange(12), draw.randrange(1, 40_000)) for _ in range(2)))
+                match draw.randrange(9):
+                    case 0:
+                        commit(machine, f"DELETE FROM t WHERE k > {draw.randrange(6)}")
+                    case 1:
+                        others.enter_context(draw.choice([machine.view, machine.snapshot])())
+                    case 2 | 3:
+                        others.close()
+                    case 4:
+                        with closing(sqlite3.connect(path, timeout=0)) as db:
+                            db.execute(f"PRAGMA wal_checkpoint({draw.choice(['PASSIVE', 'TRUNCATE'])})")
+                    case 5:
+                        draw.choice([copy_of, slices])(machine)
+                    case 6:  # The checksums may be older than the database, as after a power loss.
+                        Path(f"{crash}-shm").unlink(missing_ok=True)
+                        for suffix in ("", "-wal", *["-sums"] * draw.randrange(2)):
+                            Path(f"{crash}{suffix}").write_bytes(contents(f"{path}{suffix}"))
+                        with opened(crash) as started:
+                            assert column(started) == column(machine)
+                            copy_of(started)
+
+
+# -- computed indexes ----------------------------------------------------------------------------------
+
+COMPUTED = """CREATE TABLE t (k INTEGER PRIMARY KEY, v AS (key(k)));
+CREATE INDEX by_expression ON t (key(k)); CREATE INDEX by_column ON t (v);
+CREATE INDEX some ON t (k) WHERE key(k) > 2"""
+
+
+def keyed(function):
+    return {"on_connect": lambda db: db.create_function("key", 1, function, deterministic=True)}
+
+
+@pytest.mark.parametrize("arrives_by", ["start", "copy"])
+def test_indexes_are_rebuilt_for_another_sqlite(tmp_path, monkeypatch, arrives_by):
+    results = {1: 1, 2: 2, 3: 3}
+    monkeypatch.setattr(database, "build_of_function", lambda function: "same")
+    with opened(path := tmp_path / "db", COMPUTED, **keyed(results.get)) as machine:
+        commit(machine, "INSERT INTO t VALUES (1), (2), (3)")
+        copy = copy_of(machine)
+    results |= {1: 10, 3: 0}
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
+    with opened(path if arrives_by == "start" else tmp_path / "other", COMPUTED, **keyed(results.get)) as machine:
+        if arrives_by == "copy":
+            machine.restore([copy], 1, b"")
+        assert column(machine, "SELECT * FROM pragma_integrity_check") == ["ok"]
+        commit(machine, "DELETE FROM t WHERE k < 9")
+
+
+def test_an_index_that_another_hook_cannot_rebuild_is_named(tmp_path):
+    schema = "CREATE TABLE t (k); CREATE UNIQUE INDEX by_key ON t (key(k))"
+    with opened(path := tmp_path / "db", schema, **keyed(abs)) as machine:
+        commit(machine, "INSERT INTO t VALUES (1), (2)")
+    with pytest.raises(ConfigurationError, match="index by_key"), opened(path, schema, **keyed(lambda key: 1)):
+        pass
+    with opened(path, schema, **keyed(abs)) as machine:
+        assert column(machine, "SELECT k FROM t WHERE key(k) = 2") == [2]
+
+
+def test_a_function_that_is_not_deterministic_costs_one_command(tmp_path):
+    """It fails on every node, so it must not count as damage."""
+    schema, chance = "CREATE TABLE t (k); CREATE INDEX by_key ON t (key(k))", count()
+    with opened(tmp_path / "db", schema, **keyed(lambda key: next(chance))) as machine:
+        commit(machine, "INSERT INTO t VALUES (1)")
+        machine.apply(CONTEXT, "INSERT INTO t VALUES (2)")
+        with suppress(sqlite3.DatabaseError):  # From 3.53 on, SQLite finds the entry in another way.
+            machine.apply(CONTEXT, "DELETE FROM t WHERE k = 1")
+        commit(machine, "INSERT INTO t VALUES (3)")
+        assert column(machine)[-2:] == [2, 3]

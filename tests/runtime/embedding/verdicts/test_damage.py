@@ -1,0 +1,174 @@
+"""A node with a damaged file serves nothing, gives its state to nobody, and fetches a copy."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from fencepost import ApplyContext, FencepostError, NoLeader
+from fencepost.base.errors import StorageCorrupt
+from fencepost.runtime.embedding.sqlite import database
+from fencepost.runtime.embedding.verdicts import scans
+
+from ....waiting import eventually_async
+from ..damage import PAGE, contents, flip, zero
+from ..disk.support import pass_time, simulated
+from .support import Stores, add, stock
+
+pytestmark = pytest.mark.slow
+
+ITEMS = {f"item-{number}-".ljust(100, "x"): 1000 + number for number in range(300)}
+TARGET = list(ITEMS)[150]
+
+
+def apply(db, context: ApplyContext, item: str) -> int:
+    if item == "fill":
+        return db.executemany("INSERT INTO stock VALUES (?, ?)", ITEMS.items()).rowcount
+    return add(db, item)
+
+
+async def filled(fleet):
+    """The rows are in the main files, and in no cache."""
+    await fleet.nodes["n1"].propose("fill")
+    await fleet.stocks()
+    await fleet.restart()
+    await pass_time(3)
+
+
+def zero_target(fleet, name):
+    """Both the row and its entry in the index."""
+    data = contents(path := fleet.folder / f"{name}.state")
+    for offset in (data.index(TARGET.encode()), data.rindex(TARGET.encode())):
+        zero(path, offset)
+
+
+@pytest.fixture
+def without_scans(monkeypatch):
+    monkeypatch.setattr(scans.Scans, "_begin_if_due", lambda self: None)
+
+
+@pytest.mark.usefixtures("without_scans")
+@pytest.mark.parametrize("name", ["n1", "n2"])
+@pytest.mark.parametrize("met_by", ["command", "query", "backup", "start"])
+@simulated
+async def test_a_node_that_meets_damage_is_repaired(name, met_by):
+    async with Stores(apply, apply, apply) as fleet:
+        await filled(fleet)
+        await fleet.transfer_leadership("n1")
+        zero_target(fleet, name)
+        if met_by == "query":
+            with pytest.raises(StorageCorrupt):
+                await fleet.nodes[name].read(stock)
+        elif met_by == "backup":
+            with pytest.raises(FencepostError, match="is damaged"):
+                await fleet.nodes[name].backup(fleet.folder / "backup")
+            assert not (fleet.folder / "backup").exists()
+        elif met_by == "start":
+            await fleet.restart(name)
+        item = TARGET if met_by == "command" else "tea"
+        result = (await fleet.nodes["n1"].propose(item, id="a")).result
+        await fleet.copied(name)
+        assert result == ITEMS.get(item, 0) + 1
+        assert await fleet.stocks() == ITEMS | {item: result}
+        await fleet.nodes[name].backup(fleet.folder / "backup")
+        await pass_time(3)
+        assert (fleet.copies, await fleet.findings()) == ({name: 1}, {})
+
+
+@pytest.mark.usefixtures("without_scans")
+@simulated
+async def test_a_damaged_node_is_reported_and_serves_nothing_also_after_a_restart(monkeypatch):
+    monkeypatch.setattr(database, "SCRUB_BYTES", 0)
+    async with Stores(apply, apply, apply) as fleet:
+        await filled(fleet)
+        fleet.partition("n3")
+        zero_target(fleet, "n3")
+        with pytest.raises(StorageCorrupt):
+            await fleet.nodes["n3"].read(stock, consistency="stale")
+        for _ in range(2):
+            await pass_time(1)
+            status = fleet.nodes["n3"].status
+            assert ("n3.state is damaged" in status.stalled, status.ready) == (True, False)
+            with pytest.raises(NoLeader):
+                await fleet.nodes["n3"].read(lambda db: 1, consistency="stale", timeout_s=1)
+            await fleet.restart("n3")
+        fleet.heal()
+        await fleet.copied("n3")
+        assert await fleet.stocks() == ITEMS
+
+
+@pytest.mark.usefixtures("without_scans")
+@simulated
+async def test_a_leader_finds_its_flipped_bit_before_a_follower_gets_it():
+    async with Stores(apply, apply, apply, retained_entries=0) as fleet:
+        await filled(fleet)
+        await fleet.transfer_leadership("n1")
+        await leave_behind(fleet, "n2")
+        flip(path := fleet.folder / "n1.state", contents(path).index(TARGET.encode()) + 50)
+        await fleet.start("n2")
+        await fleet.copied("n1")
+        await fleet.copied("n2")
+        assert (await fleet.stocks(), fleet.copies) == (ITEMS | {"tea": 3}, {"n1": 1, "n2": 1})
+
+
+async def leave_behind(fleet, name):
+    await fleet.stop(name)
+    for _ in range(3):
+        await fleet.nodes[await fleet.leader()].propose("tea")
+    for node in fleet.nodes.values():
+        await node.read(stock, timeout_s=30)
+        await node.snapshot()
+
+
+@simulated
+async def test_the_only_voter_stops_and_keeps_its_file():
+    async with Stores(apply) as fleet:
+        await filled(fleet)
+        zero_target(fleet, "n1")
+        with pytest.raises(StorageCorrupt):
+            await fleet.nodes["n1"].read(stock)
+        [error] = await fleet.failures()
+        assert (error.code, error.next_step[:16]) == ("STORAGE_CORRUPT", "restore a backup")
+        before = contents(fleet.folder / "n1.state")
+        with pytest.raises(StorageCorrupt):
+            await fleet.start()
+        assert contents(fleet.folder / "n1.state") == before
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(3, 100))])
+@simulated
+async def test_damage_anywhere_reaches_no_other_node_and_is_repaired(monkeypatch, seed):
+    """The damaged node runs, is stopped or leads, and in half of the trials another node needs a copy."""
+    monkeypatch.setattr(scans, "SCAN_EVERY_NS", 20 * 10**9)
+    draw = random.Random(seed)
+    victim, other = draw.sample(["n1", "n2", "n3"], 2)
+    async with Stores(apply, apply, apply, retained_entries=0) as fleet:
+        await filled(fleet)
+        expected = dict(ITEMS)
+        if draw.random() < 0.7:
+            await fleet.transfer_leadership(victim)
+        if draw.random() < 0.5:
+            await leave_behind(fleet, other)
+            expected["tea"] = 3
+        if draw.random() < 0.5:
+            await fleet.stop(victim, hand_over=False)
+        offset = draw.randrange((path := fleet.folder / f"{victim}.state").stat().st_size)
+        flip(path, offset, draw.randrange(8)) if draw.random() < 0.6 else zero(path, offset)
+        print(f"{victim} is damaged in page {offset // PAGE + 1}")
+        await fleet.start()
+        for number, item in enumerate(draw.sample(list(ITEMS), 5)):
+            expected[item] += 1
+            proposed = await fleet.nodes[other].propose(item, id=str(number), timeout_s=60)
+            assert proposed.result == expected[item]
+        for _ in range(25):
+            for name, node in fleet.nodes.items():
+                if name != victim:
+                    assert await node.read(stock, timeout_s=60) == expected
+            await pass_time(1)
+        await eventually_async(lambda: all(node.status.ready for node in fleet.nodes.values()))
+        assert (await fleet.stocks(), await fleet.findings()) == (expected, {})
+        for node in fleet.nodes.values():
+            assert await node.read(lambda db: db.execute("SELECT * FROM pragma_integrity_check").fetchall()) == [
+                ("ok",)
+            ]
