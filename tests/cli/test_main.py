@@ -68,7 +68,7 @@ SPECIFIED = {
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release", "cluster allow",
-    "machine status", "machine dismiss", "machine upgrade", "machine keep",
+    "machine status", "machine dismiss", "machine upgrade", "machine keep", "machine import", "machine export",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
 
