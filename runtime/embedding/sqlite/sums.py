@@ -32,7 +32,9 @@ WAL_HEADER_BYTES, FRAME_HEADER_BYTES = 32, 24
 
 _HEAD = b"fpps\x01"
 _UNKNOWN = 0
-_NEWEST_BOOKMARK = "SELECT CAST(bookmark AS BLOB) FROM _fencepost_bookmarks ORDER BY log_index DESC LIMIT 1"
+_NEWEST_BOOKMARK = """SELECT CAST(log_index || substr(bookmark, 1, 100) AS BLOB) FROM _fencepost_bookmarks
+    ORDER BY log_index DESC LIMIT 1"""
+"""A bookmark begins with its node. The rest is left out, because damage to the label goes unnoticed."""
 
 
 class _Stored(msgspec.Struct, array_like=True):

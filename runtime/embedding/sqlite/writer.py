@@ -39,7 +39,7 @@ _HARMLESS_PRAGMAS = {
     *("data_version", "page_size", "quick_check"),  # Full-text indexes and ALTER TABLE use these internally.
 }
 _FAULTS = {
-    sqlite3.SQLITE_CORRUPT_INDEX: "an index does not match its rows; its functions and collations must be deterministic",
+    sqlite3.SQLITE_CORRUPT_INDEX: "an index does not match its rows; what it computes must be deterministic",
     sqlite3.SQLITE_CORRUPT_VTAB: "a virtual table does not match its rows; rebuild a full-text index in a migration",
     sqlite3.SQLITE_ABORT_ROLLBACK: "the schema was changed while a statement was being read; fetch its rows first",
 }
