@@ -404,6 +404,7 @@ LIMITS = {
         ("runtime.embedding.verdicts.repair:SOUND_NS", "Time without a difference that ends such a row", ""),
         ("runtime.embedding.verdicts.scans:SCAN_EVERY_NS", "Time between the starts of two scans", ""),
         ("runtime.embedding.verdicts.scans:SLICE_EVERY_NS", "Least time between two slices of a scan", ""),
+        ("runtime.embedding.sqlite.database:SCRUB_BYTES", "Pages that are verified with a slice", "The next slice"),
         ("runtime.embedding.sqlite.scan:SLICE_ROWS", "Rows in a slice", "The next slice"),
         ("runtime.embedding.sqlite.scan:SLICE_VALUES", "Values in a slice", "The next slice"),
         ("runtime.embedding.sqlite.scan:SLICE_BYTES", "Text and blobs in a slice", "A larger row is a slice by itself"),
