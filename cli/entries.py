@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from enum import IntEnum
 from typing import Any
 
-from msgspec import to_builtins
+from msgspec import DecodeError, Struct, msgpack, to_builtins
 from msgspec.structs import asdict
 
 from ..api.members import Membership
@@ -49,6 +50,8 @@ from ..runtime.embedding.applying.envelope import Delivery, decode_envelope, dec
 from ..runtime.embedding.applying.marks import unpack
 from .output import token_text
 
+KIND_LENGTH_MAX = 100
+"""A longer tag of a proposal is cut."""
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 TYPES: dict[type, str] = {
     Command: "command",
@@ -119,9 +122,22 @@ def _embedded(data: bytes) -> dict[str, Any]:
     if (version := decode_version(data)) is not None:
         return {"type": "machine-version", "version": version}
     content = {"type": "embedded", "data": json_or_text(data)}
-    if isinstance(delivery := decode_envelope(data), Delivery):
-        content["ending"] = {"id": delivery.operation_id, "effect": delivery.effect, "origin": delivery.origin or None}
+    if envelope := decode_envelope(data):
+        content |= {"id": envelope.operation_id or None, "kind": _kind_of(envelope.command)}
+    if isinstance(envelope, Delivery):
+        content["ending"] = {"id": envelope.operation_id, "effect": envelope.effect, "origin": envelope.origin or None}
     return content
+
+
+class _Tagged(Struct):
+    type: str | int
+
+
+def _kind_of(command: bytes) -> str | None:
+    """The tag in a record's field ``type``. That of an array-like struct cannot be told from a tuple's first value."""
+    with suppress(DecodeError, UnicodeError, RecursionError):
+        return str(msgpack.decode(command, type=_Tagged).type)[:KIND_LENGTH_MAX]
+    return None
 
 
 def _cluster(entry: Entry) -> dict[str, Any]:
@@ -260,7 +276,8 @@ def _machine_summary(content: Mapping[str, Any], size: int) -> str:
             origin = f" from {ending['origin']}" if ending["origin"] else ""
             return f"embedded, {size} bytes: ending {ending['id']}{origin}"
         case "embedded":
-            return f"embedded, {size} bytes"
+            known = [f"{name} {content[name]}" for name in ("kind", "id") if content.get(name)]
+            return f"embedded, {size} bytes" + (f": {', '.join(known)}" if known else "")
         case "admitted":
             sqlite = f", SQLite {content['library']}" if content["library"] else ""
             votes = "with" if content["votes"] else "without"
