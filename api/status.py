@@ -203,6 +203,8 @@ class Status(QueryReply, kw_only=True):
     machine: MachineVersion | None = None
     stalled: str = ""
     """Why the node applies no entries; empty if it does."""
+    stuck_queries: list[str] = field(default_factory=list)
+    """The function and line of each query that does not end although its caller has gone."""
     retention_wanted: RetentionWanted
     timing: Timing
     role: str

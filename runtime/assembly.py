@@ -63,6 +63,7 @@ from .drill.allowing import DrillCalls
 from .drill.permits import Drill
 from .drill.sources import guarded
 from .embedding.applying.endings import Deliveries, MachineResource
+from .embedding.hosts.disk.host import DiskHost
 from .embedding.hosts.interface import Site
 from .embedding.hosts.missing import ProposalGuard
 from .embedding.verdicts.court import Court
@@ -103,6 +104,7 @@ class WiredNode:
         loaded = loaded or load(ports, settings)
         older = loaded.recovered.older
         self._recover(ports, loaded)
+        self._on_disk = staging.host if staging and isinstance(staging.host, DiskHost) else None
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
@@ -318,6 +320,7 @@ class WiredNode:
             history=self.history.status,
             state_machine=self.identity.has_machine,
             machine_version=lambda: self.court.gate.status() if self.court else None,
+            stuck_queries=lambda: self._on_disk.reads.stuck if self._on_disk else [],
             links=self._links,
             resources=effects.status,
             readiness=self.readiness,
@@ -417,6 +420,8 @@ class WiredNode:
         """
         draining, low = self.service.draining, self.log_store.status().low
         checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
+        if self._on_disk and self._on_disk.reads.is_blocked:
+            checks["queries"] = Check(False, "no query can begin, because too many run on without their callers")
         return checks | self.history.readiness() | self._configuration_checks()
 
     def disk_status(self) -> Disk:

@@ -72,6 +72,7 @@ class NodeQueries:
     history: Callable[[], api.HistoryStatus]
     state_machine: bool
     machine_version: Callable[[], api.MachineVersion | None]
+    stuck_queries: Callable[[], list[str]]
     links: Callable[[], dict[str, api.Peer]]
     resources: Callable[[], dict[str, ResourceStatus]]
     readiness: Callable[[dict[str, ResourceStatus]], dict[str, api.Check]]
@@ -120,6 +121,7 @@ class NodeQueries:
             state_machine=self.state_machine,
             machine=self.machine_version(),
             stalled=self.loop.applier.stalled,
+            stuck_queries=self.stuck_queries(),
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,
@@ -169,6 +171,7 @@ class NodeQueries:
             state_machine=self.state_machine,
             disk=self.disk(),
             snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,
+            stuck_queries=self.stuck_queries(),
             state_digest=self._state_digest(),
             configuration=self.configuration(),
             tls=self.tls(),

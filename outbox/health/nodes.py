@@ -129,6 +129,9 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if node.snapshot_error:
         message = f"its log is not compacted, because {node.snapshot_error}"
         yield found("snapshot-failed", message, "fencepost explain SNAPSHOT_FAILED")
+    if node.stuck_queries:
+        message = f"queries do not end although their callers have gone: {'; '.join(node.stuck_queries)}"
+        yield found("stuck-queries", message, "correct them, and restart its program")
     for problem in node.problems:
         yield found("configuration", problem, _RELOAD)
     if node.reload_error:

@@ -38,7 +38,7 @@ from .calls.submitting import check_id
 from .codec import Codec, checked, codecs_of, fields_of
 from .hosts.disk.host import DiskHost
 from .hosts.disk.state import DiskState
-from .hosts.interface import MachineHost
+from .hosts.interface import MachineHost, no_query
 from .hosts.memory.host import MemoryHost
 from .hosts.memory.replay_guard import ReplayGuard
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
@@ -328,7 +328,8 @@ class Node(Generic[C, R]):
         leader's lease, if ``lease_reads`` is set. ``stale`` reads the local state, at most ``status.age_s`` old. The
         query must not block or modify the state. Its exceptions propagate to the caller.
 
-        With a machine on disk, the call is ``query(view)``, and runs on another thread.
+        With a machine on disk, the call is ``query(view)``, and runs on another thread. It is interrupted if this
+        call times out or is cancelled.
 
         Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
         """
@@ -381,7 +382,7 @@ class Node(Generic[C, R]):
     @on_owner_loop
     async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
         """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state has no time limit."""
-        await self.read(lambda *view: None)  # The read waits until any election in progress has ended.
+        await self.read(no_query)  # The read waits until any election in progress has ended.
         return await save_from_node(self._running.connection.ask, path, overwrite)
 
     # -- members ------------------------------------------------------------------------------------

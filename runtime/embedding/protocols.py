@@ -145,6 +145,19 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
         exception fails only the read.
         """
 
+    def interrupt_query(self, view: Any) -> bool:
+        """Optional: make the query that uses ``view`` raise, because nobody waits for it any more.
+
+        It is called on the node's loop, repeatedly until the query ends, and must not block. No other query runs in
+        that view. Return True once the view can no longer reach the machine's files. :meth:`restore` and
+        :meth:`close` then do not wait for its end.
+        """
+        return False
+
+    def _file_bytes(self) -> dict[str, int]:
+        """The size of each file, for the metrics."""
+        return {}
+
     @abstractmethod
     def snapshot(self) -> AbstractContextManager[Iterable[bytes]]:
         """Give the committed state, fixed from the moment of entering, as chunks of about a megabyte at most.

@@ -22,7 +22,7 @@ from .calls.enqueued_commands import Awaited
 from .calls.reading import Reads
 from .calls.submitting import Submissions
 from .calls.wakeups import Watch
-from .hosts.interface import MachineHost
+from .hosts.interface import MachineHost, no_query
 
 SNAPSHOT_POLL_S = 0.02
 
@@ -87,7 +87,7 @@ class RunningNode:
         self._guard = asyncio.create_task(self._when_failed(), name="fencepost-embedding")
 
     async def _catch_up(self, timeout_s: float) -> None:
-        await self.reads.ask(lambda *view: None, "linearizable", timeout_s)
+        await self.reads.ask(no_query, "linearizable", timeout_s)
 
     async def snapshot(self) -> int:
         """See :meth:`Node.snapshot`."""

@@ -32,6 +32,10 @@ class Query(Protocol):
     def function(self) -> Callable[..., Any]: ...
 
 
+def no_query(*view: object) -> None:
+    """The query of a read that only waits until this node has applied what is committed."""
+
+
 class Site(NamedTuple):
     """The node on which a host runs."""
 

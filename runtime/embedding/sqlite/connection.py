@@ -43,6 +43,8 @@ class Savepoint(NamedTuple):
 
 def _fetching(fetch: Callable[..., Any]) -> Any:
     def guarded(self: Cursor, *arguments: Any, **named: Any) -> Any:
+        if self.connection.is_interrupted:
+            self.connection.fail(sqlite3.OperationalError(), self.sql)
         try:
             rows = fetch(self, *arguments, **named)
         except (sqlite3.Error, MemoryError) as error:
@@ -77,6 +79,10 @@ class Cursor(sqlite3.Cursor):
                 pass
         return self
 
+    def close(self) -> None:
+        if not self.connection.is_interrupted:  # Otherwise another thread may be closing it.
+            super().close()
+
     fetchone = _fetching(sqlite3.Cursor.fetchone)
     fetchmany = _fetching(sqlite3.Cursor.fetchmany)
     fetchall = _fetching(sqlite3.Cursor.fetchall)
@@ -91,6 +97,9 @@ class Cursor(sqlite3.Cursor):
 
 class Connection(sqlite3.Connection):
     """Raises NotSupportedError for what is not allowed, and DataError for values that a statement cannot take."""
+
+    is_interrupted = False
+    """See ``interrupting.py``."""
 
     def __init__(self, path: Path, mode: str, *, on_connect: OnConnect | None = None) -> None:
         super().__init__(
@@ -128,7 +137,7 @@ class Connection(sqlite3.Connection):
     def _close_cursors(self) -> None:
         for reference in self._cursors.copy():  # A garbage collection on another thread may remove some.
             if (cursor := reference()) is not None:
-                cursor.close()
+                sqlite3.Cursor.close(cursor)
         self._cursors.clear()
 
     def savepoint(self, name: str) -> Savepoint:

@@ -123,10 +123,13 @@ class Database:
         try:
             yield db
         finally:
-            db.take_back()
             failure, db.failure = db.failure, None
-            holder.fetchall()
-            self._idle.append(db)
+            if db.is_interrupted:
+                db.dispose()
+            else:
+                db.take_back()
+                holder.fetchall()
+                self._idle.append(db)
             if not self._view_ended.is_set():
                 self._view_ended.set()
         if isinstance(failure, StateDamaged):  # The query may have caught it.

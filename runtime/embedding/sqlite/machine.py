@@ -18,6 +18,7 @@ from . import files
 from .connection import Connection
 from .database import Database
 from .failures import storage_errors
+from .interrupting import interrupt
 from .statements import check_syntax, checked_verb, fingerprint, split
 from .writer import Writer
 
@@ -221,6 +222,16 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def view(self) -> AbstractContextManager[sqlite3.Connection]:
         return self._database.view()
+
+    def interrupt_query(self, view: sqlite3.Connection) -> bool:
+        return interrupt(view)
+
+    def _file_bytes(self) -> dict[str, int]:
+        sizes = {}
+        for name, suffix in (("database", ""), ("wal", "-wal")):
+            with suppress(OSError):
+                sizes[name] = os.path.getsize(f"{self._path}{suffix}")
+        return sizes
 
     def snapshot(self) -> AbstractContextManager[Iterable[bytes]]:
         return self._database.copy()

@@ -56,14 +56,14 @@ class DiskHost:
         """Open the machine in the background."""
         loop, directory = site.loop, site.directory
         self._site, self._runner = site, site.make_runner("machine")
-        self._reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"))
+        self.reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"))
         loop.observe(Trimmer(self.state, loop))
         home = Home(directory.cluster_id, directory.incarnation, directory.node_id, directory.instance_id)
         self._run(partial(self.state.open, home, loop.raft.log.last_index, _position_in(self._adopted[0])))
 
     def stop(self) -> None:
         self.state.closing = True
-        self._reads.stop()
+        self.reads.stop()
 
     @property
     def is_closing(self) -> bool:
@@ -91,7 +91,7 @@ class DiskHost:
         self._run(partial(self.state.apply_batch, job), done)
 
     def read(self, query: Query, staged_index: int) -> None:
-        self._reads.ask(query)
+        self.reads.ask(query)
 
     # -- snapshots ----------------------------------------------------------------------------------
 

@@ -54,6 +54,7 @@ class DiskState(Generic[C, R]):
         self._comparing: Any = machine
         self.applier = applier
         self.name = applier.name
+        self.interrupt_query, self.file_bytes = machine.interrupt_query, machine._file_bytes
         self.position = Position()
         """The last entry that has reached the machine, as far as this process has followed the log."""
         self.stored = Position()
@@ -291,12 +292,14 @@ class DiskState(Generic[C, R]):
             copy.close()
 
     @contextmanager
-    def view(self, *, with_index: bool) -> Iterator[tuple[Any, int]]:
+    def view(self, share: ExitStack, *, with_index: bool) -> Iterator[tuple[Any, int]]:
         """On any thread, the machine's view, and an index that it is not ahead of.
 
-        ``with_index`` waits for a running commit, and makes that index exact.
+        ``with_index`` waits for a running commit, and makes that index exact. Closing ``share`` early lets the
+        machine be replaced or closed without waiting for this view.
         """
-        with self._readers.shared():
+        with share:
+            share.enter_context(self._readers.shared())
             if self.closing or self.damage is not None:
                 raise Closing
             try:

@@ -127,7 +127,7 @@ async def test_a_query_does_not_raise_because_of_a_state_that_is_outvoted():
         node = await begin(fleet)
         for name in ("n2", "n3"):
             fleet.delay(name, 0.2)
-        reads = node._started.server.staging.host._reads
+        reads = node._started.server.staging.host.reads
         reads.ask = lambda query, ask=reads.ask: asyncio.get_running_loop().call_later(0.05, ask, query)
         reading = asyncio.ensure_future(node.read(lambda db: 1 / stock(db)["tea"]))
         await pass_time(0.02)
