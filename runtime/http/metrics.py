@@ -19,6 +19,7 @@ from ...outbox.service.admission import UNDEFINED
 from ...outbox.status import HealthState, ResourceStatus
 from ...raft.core.events import Role
 from ..assembly import VERSION, WiredNode
+from ..embedding.hosts.disk.host import DiskHost
 from ..process.logs import dropped_lines
 
 ELSEWHERE = "(elsewhere)"
@@ -59,7 +60,7 @@ def scrape(node: WiredNode) -> tuple[bytes, str]:
     """The body and content type of one scrape. Uses no global registry: several nodes may share a process."""
     out, registry = _Scrape(), CollectorRegistry()
     # The findings come first, because they update the health of resources and sources.
-    of_node = (_node, _machine, _peers, _disk, _elections)
+    of_node = (_node, _machine, _machine_work, _peers, _disk, _elections)
     for section in (_findings, *of_node, _scopes, _commands, _resources, _sources, _effects):
         section(out, node)
     registry.register(out)
@@ -130,6 +131,28 @@ def _machine(out: _Scrape, node: WiredNode) -> None:
         if status.needs_cluster_upgrade:
             held.add(1, by="feature level")
         stalled.add(bool(node.applier.stalled))
+
+
+def _machine_work(out: _Scrape, node: WiredNode) -> None:
+    proposals = out.counter("machine_proposals", "Committed proposals that this node has passed, including repeats.")
+    rejections = out.counter("machine_rejections", "Proposals that the state machine has rejected.")
+    seconds = out.histogram("machine_apply_seconds", "Time to apply a batch of proposals, with its commit on disk.")
+    reads = out.counter("machine_reads", "Reads that have reached this node's state machine.")
+    interrupted = out.counter("machine_queries_interrupted", "Queries on disk that were told to end early.")
+    stuck = out.gauge("machine_queries_stuck", "Queries on disk that do not end although their callers have gone.")
+    sizes = out.gauge("machine_file_bytes", "The size of a SqliteMachine's `database` and of its `wal`.")
+    if node.staging is None:
+        return
+    measures, host = node.staging.measures, node.staging.host
+    proposals.add(measures.proposals)
+    rejections.add(measures.rejections)
+    seconds.add(measures.batches)
+    reads.add(measures.reads)
+    if isinstance(host, DiskHost):
+        interrupted.add(host.reads.interrupted)
+        stuck.add(len(host.reads.stuck))
+        for name, size in host.state.file_bytes().items():
+            sizes.add(size, file=name)
 
 
 def _peers(out: _Scrape, node: WiredNode) -> None:

@@ -115,6 +115,8 @@ class ProposalApplier(Generic[C, R]):
         self.ids = Ids()
         self.applied = 0
         """Number of commands applied to the application's machine."""
+        self.rejected = 0
+        """Number of commands that the machine has rejected in this process."""
         self.version = 1
         """The cluster's version of the application's machine."""
         self.enqueued: Sequence[Enqueued] = ()
@@ -346,6 +348,7 @@ class ProposalApplier(Generic[C, R]):
             raise
         except Exception as error:
             if self.rejects and isinstance(error, ProposalRejected):
+                self.rejected += 1
                 return REJECTED, b"", short_text(error.message)
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
             raise CannotApply(reason, entry.index, _named(error), is_clean=is_clean) from error

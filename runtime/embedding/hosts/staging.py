@@ -20,6 +20,7 @@ from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch, Job
 from .interface import MachineHost, Query, Referee, Site
+from .measures import MachineMeasures
 
 ENTRY_NS_MIN = 50_000
 """The least time that an entry is assumed to take. It bounds the backlog of a fast machine that suddenly hangs."""
@@ -41,6 +42,7 @@ class Staging(LoopObserver):
         self.entry_ns: float = ENTRY_NS_MIN if host.keeps_files else 0
         self.failure: CannotApply | None = None
         """The entry that cannot be staged."""
+        self.measures = MachineMeasures()
         self._recent_ns = self._recent_entries = 0.0
         self._entries: list[Entry] = []
         self._results: deque[bytes] = deque()
@@ -64,6 +66,7 @@ class Staging(LoopObserver):
         """``opened`` completes once the machine is open, or the node has stopped."""
         self._loop, self._referee, self._to_outbox = site.loop, referee, to_outbox
         self.opened: asyncio.Future[None] = site.loop.event_loop.create_future()
+        self.measures.counted_index = site.loop.raft.log.last_index
         site.loop.observe(self)
         self.host.start(site)
         self._install(site.loop.raft.snapshot, is_copy=False)
@@ -159,6 +162,7 @@ class Staging(LoopObserver):
         count, is_replay = batch.last_index + 1 - job.entries[0].index, self.staged_index < self.reached_index
         if not self._in_call:
             self._measure(self._loop.now() - began, count)
+        self.measures.add(job.entries[0].index, batch, self.applier.rejected, self._loop.now() - began)
         self.busy, self.staged_index = False, batch.last_index
         if not is_replay:
             self._take(job.entries[:count], job.orders, batch)
@@ -222,6 +226,7 @@ class Staging(LoopObserver):
         """Returns a number for :meth:`confirm`. Raises :class:`NotLeader` if no query may see the state now."""
         if reason := self._loop.applier.unavailable:
             raise NotLeader(reason)
+        self.measures.reads += 1
         self.host.read(query, self.staged_index)
         return self._installs
 
