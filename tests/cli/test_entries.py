@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from typing import get_args
 
+import msgspec
 import pytest
 
 from fencepost.base.token import FencingToken
-from fencepost.cli.entries import entry_json, summary
+from fencepost.cli.entries import KIND_LENGTH_MAX, entry_json, summary
 from fencepost.outbox.state.codec import (
     Abandon,
     Activation,
@@ -44,7 +45,7 @@ from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply import verdicts as v
 from fencepost.raft.node.apply.cluster import encode_change
-from fencepost.runtime.embedding.applying.envelope import Delivery, encode_envelope
+from fencepost.runtime.embedding.applying.envelope import Delivery, Envelope, encode_envelope
 from fencepost.runtime.embedding.applying.marks import pack
 
 TOKEN = FencingToken(1, 3)
@@ -140,3 +141,27 @@ def test_a_delivered_ending_is_named(origin: str, shown: str) -> None:
     data = encode_envelope(Delivery("pay-1/end", None, b"\x01", 3, 5, [], "settle", origin))
     row = entry_json(Entry(7, 3, int(EntryKind.EMBEDDED), 1, data))
     assert summary(row) == f"embedded, {len(data)} bytes: ending pay-1/end{shown}"
+
+
+class Book(msgspec.Struct, tag=True):
+    guest: str
+
+
+@pytest.mark.parametrize(
+    ("name", "command", "kind", "shown"),
+    [
+        ("b-1", msgspec.msgpack.encode(Book("ada")), "Book", ": kind Book, id b-1"),
+        ("", msgspec.msgpack.encode({"type": 0}), "0", ": kind 0"),
+        ("", msgspec.msgpack.encode({"type": "x" * 999}), "x" * KIND_LENGTH_MAX, ": kind " + "x" * KIND_LENGTH_MAX),
+        ("b-1", msgspec.msgpack.encode(("ada", 7)), None, ": id b-1"),
+        ("", msgspec.msgpack.encode({"type": ["ada"]}), None, ""),
+        ("", b"\x81\xa4type\xa1\xff", None, ""),
+        ("", b"\x81\xa1a" + b"\x91" * 100_000, None, ""),
+    ],
+    ids=["tagged", "number", "long", "tuple", "no tag", "no text", "deep"],
+)
+def test_a_proposal_shows_its_id_and_kind_but_no_value(name: str, command: bytes, kind: str | None, shown: str) -> None:
+    data = encode_envelope(Envelope(name, None, command))
+    row = entry_json(Entry(7, 3, int(EntryKind.EMBEDDED), 1, data))
+    assert (row["content"]["id"], row["content"]["kind"]) == (name or None, kind)
+    assert summary(row) == f"embedded, {len(data)} bytes{shown}"

@@ -149,7 +149,8 @@ async def test_the_nodes_export_every_series_of_the_alerts_and_the_dashboard(sit
     samples = [sample for family in families for sample in family.samples]
     for query in [*alerts().values(), *dashboard_queries()]:
         grouped = set(", ".join(re.findall(r"by \((.*?)\)", query)).split(", ")) - {"", "job", "instance"}
-        for name, selector in re.findall(r"(fencepost_\w+)(\{.*?\})?", query):
+        # These nodes have no state machine. The tests of its metrics look for those series.
+        for name, selector in re.findall(r"(fencepost_(?!machine_)\w+)(\{.*?\})?", query):
             found = [sample.labels for sample in samples if sample.name == name and grouped <= set(sample.labels)]
             assert found, query
             for label, values in re.findall(r'(\w+)=~?"([^$"]+)"', selector):
