@@ -385,6 +385,10 @@ LIMITS = {
         ),
         ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned commands listed", "Only counted"),
         ("runtime.embedding.hosts.staging:AHEAD_ENTRIES_MAX", "Entries that wait for votes", "The machine waits"),
+        ("runtime.embedding.hosts.disk.reads:THREADS_MAX", "Queries that run at once", "They wait"),
+        ("runtime.embedding.hosts.disk.reads:STUCK_S", "Time that a query runs on without its caller", "A finding"),
+        ("runtime.embedding.hosts.disk.reads:ORPHANS_MAX", "Such queries on one node", "No query begins; not ready"),
+        ("runtime.closing:CAUSE_LENGTH_MAX", "Characters of a failure that the ports tell", "Cut"),
         ("runtime.embedding.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
         (
             "runtime.embedding.verdicts.judge:PATIENCE_TIMEOUTS",
