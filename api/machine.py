@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from ..base.principal import OPERATE, READ
 from ..base.replies import Int64
+from ..outbox.health.facts import Rewrite
 from ..raft.reports import Consistency
 from .method import Query, QueryReply, Timed, method
 from .status import MachineVersion
@@ -24,6 +25,7 @@ class MemberProgram(Struct):
     """A member's program, as of its latest connection. `version` is 0 if that is not known, or it has no machine.
 
     `difference` says why the member has given way, and `stalled` why it applies nothing or lags.
+    `rewrite` is about the latest `machine.shrink`, once the member has reached it.
     """
 
     node: str
@@ -33,6 +35,7 @@ class MemberProgram(Struct):
     sqlite: str
     difference: str
     stalled: str
+    rewrite: Rewrite | None = None
 
 
 class AbandonedEntry(Struct):
@@ -67,6 +70,7 @@ class MachineStatus(QueryReply):
     members: list[MemberProgram]
     findings: MachineFindings
     comparison: Comparison | None
+    shrink_index: Int64 = 0
 
 
 @method("machine.status", READ, Consistency.STALE, while_cut_off=True)
@@ -106,3 +110,12 @@ class KeepState(Timed[StateKept]):
 
     node: str
     dry_run: bool = False
+
+
+class ShrinkRequested(Struct):
+    """The members begin after the reply. `machine.status` shows how far each is."""
+
+
+@method("machine.shrink", OPERATE, audited=True, writes=True, idempotent=False)
+class ShrinkMachine(Timed[ShrinkRequested]):
+    """Make each member write the file of its `SqliteMachine` anew. Commands wait meanwhile."""

@@ -59,6 +59,7 @@ machine = FencepostGroup(
         "dismiss": ".commands.cluster.machine:dismiss",
         "upgrade": ".commands.cluster.machine:upgrade",
         "keep": ".commands.cluster.machine:keep",
+        "shrink": ".commands.cluster.machine:shrink",
         "import": ".commands.cluster.machine_files:import_",
         "export": ".commands.cluster.machine_files:export_",
     },

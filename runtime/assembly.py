@@ -34,6 +34,7 @@ from ..leases.service.quorum import Quorum
 from ..outbox.capabilities import Capabilities
 from ..outbox.dispatch.coordinator import EffectsCoordinator
 from ..outbox.dispatch.definition import Definition
+from ..outbox.health.facts import NodeFacts
 from ..outbox.resource import Resource
 from ..outbox.service.change_feed import ChangeFeed
 from ..outbox.service.command_counts import CommandCounts
@@ -220,7 +221,7 @@ class WiredNode:
         court = self.court = (
             Court(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
         )
-        nodes = NodeWatch(loop, self.transport, self._queries.own_facts)
+        nodes = self._nodes = NodeWatch(loop, self.transport, self._own_facts)
         loop.listen(NodeReport, nodes.heard)
         loop.observe(nodes)
         self.health = HealthMonitor(
@@ -246,6 +247,11 @@ class WiredNode:
             court.start(older.cluster_entries if older else (), self.machine.take)
         if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
             target.deliveries = Deliveries(loop, self.machine, self._writes.applier, self._admits, self.levels.require)
+
+    def _own_facts(self) -> NodeFacts:
+        facts = self._queries.own_facts()
+        facts.rewrite = self.staging.host.rewrite if self.staging else None
+        return facts
 
     def _gives_way(self, outvoted: Mismatch) -> bool:
         """A restart rebuilds every other state, but not the files of a machine on disk."""
@@ -368,7 +374,15 @@ class WiredNode:
             ScopeCalls(self.leases, quorum),
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),
-            MachineCalls(loop, lambda: self.court, self.levels, address, self.identity.cluster_id, machine_versions),
+            MachineCalls(
+                loop,
+                lambda: self.court,
+                self.levels,
+                address,
+                self.identity.cluster_id,
+                machine_versions,
+                lambda: self._nodes.reports(),
+            ),
         )
         reads = LocalReads(loop, address)
         self.router = CallRouter(reads, handlers, WorkQueue(loop), self._halt)

@@ -60,10 +60,14 @@ class NodeWatch(LoopObserver):
             for peer in self._heard_at if is_member else ():
                 self._network.send(peer, NodeReport(report))
 
+    def reports(self) -> list[NodeFacts]:
+        """This node's comes first."""
+        return [self._own_facts(), *self._reports.current().values()]
+
     def add_to(self, facts: Facts) -> None:
         raft, now = self._loop.raft, self._loop.now()
         self._note_who_is_up(now)
-        facts.nodes = [self._own_facts(), *self._reports.current().values()]
+        facts.nodes = self.reports()
         facts.lasted_ns = {key: now - began_at for key, began_at in self._began_at.items()}
         facts.clocks = self._loop.cluster_time.status()
         behind = {

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ...base.replies import Int64
 from ...raft.node.apply.verdicts import MachineRecord
 from ...raft.reports import Clocks, Pause
 from ..state.record import CommandRecord
@@ -133,6 +134,19 @@ class SourceFacts:
     """Whether the source keeps its rows, but not how commands have ended."""
 
 
+class Rewrite(Struct, frozen=True):
+    """What a node has made of the request to shrink its file, which has the log index `index`.
+
+    `state` is `waiting`, `running`, `done` or `failed`. `before_bytes` is 0 if the node no longer knows it.
+    """
+
+    index: Int64
+    state: str
+    before_bytes: Int64 = 0
+    after_bytes: Int64 = 0
+    reason: str = ""
+
+
 class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     """What a node says of itself. Nodes send this to each other as a map, so the field names are part of the format."""
 
@@ -152,6 +166,7 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     needs_restart: Sequence[str] = ()
     tls_warnings: Sequence[str] = ()
     expires_soon: bool = False
+    rewrite: Rewrite | None = None
     # Nodes that differ in these do not talk to each other. So only a client that asks all nodes can compare them.
     cluster_id: str = ""
     incarnation: str = ""

@@ -92,7 +92,7 @@ def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
         *("cluster.accept", "command.cancel", "resource.pause", "resource.resume", "token.revoke", "cert.revoke"),
         *("member.add", "member.promote", "member.remove", "node.reload"),
         *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow"),
-        *("machine.dismiss", "machine.upgrade", "machine.keep"),
+        *("machine.dismiss", "machine.upgrade", "machine.keep", "machine.shrink"),
     }
     for node in world.up():
         node.sources.halt = lambda: Cause("this log is an older copy", "")

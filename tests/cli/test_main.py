@@ -69,6 +69,7 @@ SPECIFIED = {
     "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release", "cluster allow",
     "machine status", "machine dismiss", "machine upgrade", "machine keep", "machine import", "machine export",
+    "machine shrink",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
 }  # fmt: skip
 

@@ -80,6 +80,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "MachineDismissal": ("`machine dismiss`", "abandoned, abandoned_count, failed_migration, split"),
     "MachineUpgrade": ("`machine upgrade`", "previous_version, version, reached, dry_run"),
     "MachineKeep": ("`machine keep`", "node, replaced, dry_run"),
+    "MachineShrink": ("`machine shrink`", "members"),
     "Token": ("`token create`", "name, roles, token"),
     "TokenList": ("`token list`", "`tokens` (name, roles, created_ns, created_by), `revoked_certificates`"),
     "TokenRevocation": ("`token revoke`", "name"),

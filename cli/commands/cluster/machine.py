@@ -7,8 +7,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import click
+from msgspec.structs import replace
 
-from ....api.machine import DismissFindings, GetMachine, KeepState, MachineFindings, MachineStatus, UpgradeMachine
+from ....api.machine import (
+    DismissFindings,
+    GetMachine,
+    KeepState,
+    MachineFindings,
+    MachineStatus,
+    MemberProgram,
+    ShrinkMachine,
+    UpgradeMachine,
+)
 from ....api.method import R, Request, to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
@@ -17,6 +27,7 @@ from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, ye
 from .upgrade import ask_upgraded_leader
 
 MIGRATION_WAIT_S = 30.0
+SHRINK_WAIT_S = 3600.0
 _POLL_S = 0.1
 _DISMISS = "fencepost machine dismiss"
 
@@ -54,6 +65,8 @@ def _program_lines(body: MachineStatus) -> Iterator[str]:
             yield f"{each.node} has given way: {each.stalled or each.difference}"
         elif each.stalled:
             yield f"{each.node} is stalled: {each.stalled}"
+        if each.rewrite and each.rewrite.state != "done":
+            yield _rewrite_line(each)
 
 
 def _comparison_lines(session: Session, body: MachineStatus) -> Iterator[str]:
@@ -168,3 +181,60 @@ def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     if dry_run:
         line = f"a copy of the state of {node} would replace that of {', '.join(body.replaced)}; nothing was changed"
     session.render.show_text("MachineKeep", {**to_wire(body), "dry_run": dry_run}, [line])
+
+
+@subcommand(
+    examples=("fencepost machine shrink", "fencepost machine shrink --yes"),
+    short_help="Write each member's SQLite file anew.",
+    help="Make each member write its file anew, without free pages and without the remains of deleted rows, and wait "
+    "for that. Rows and rowids stay as they are, and afterwards the file shrinks by itself. Commands wait meanwhile. A "
+    "member needs room for a second file; without that, it goes on with the old one.",
+)
+@yes_option
+def shrink(session: Session, yes: bool) -> None:
+    if at_terminal() and not yes:
+        confirm("Rewrite the members' files, and let commands wait meanwhile")
+    earlier = _ask(session, GetMachine())
+    _ask(session, ShrinkMachine())
+    members = session.run(lambda client: _rewritten(client, earlier, session.settings.timeout_s(SHRINK_WAIT_S)))
+    body = {"members": [{"node": each.node, "rewrite": each.rewrite and to_wire(each.rewrite)} for each in members]}
+    session.render.show_text("MachineShrink", body, list(map(_rewrite_line, members)))
+    if left := [each.node for each in members if not each.rewrite or each.rewrite.state != "done"]:
+        raise CheckFailed(
+            f"the old file is still in use on {', '.join(left)}",
+            next_step="follow it with  fencepost machine status;  after a failure, remove its cause and run this again",
+        )
+
+
+async def _rewritten(client: Client, earlier: MachineStatus, limit_s: float) -> list[MemberProgram]:
+    """The members, once all that can have ended their rewrites, or the time is up."""
+    members = [replace(each, rewrite=None) for each in earlier.members]
+    with suppress(TimeoutError):
+        async with asyncio.timeout(limit_s):
+            while True:
+                with suppress(NoLeader, NoEndpoint):
+                    if (now := await client.ask(GetMachine())).shrink_index > earlier.shrink_index:
+                        members = now.members
+                        if not any(map(_is_awaited, members)):
+                            break
+                await asyncio.sleep(_POLL_S)
+    return members
+
+
+def _is_awaited(member: MemberProgram) -> bool:
+    if member.rewrite:
+        return member.connected and member.rewrite.state in ("waiting", "running")
+    return member.connected and member.version > 0 and not member.difference
+
+
+def _rewrite_line(member: MemberProgram) -> str:
+    node, rewrite = member.node, member.rewrite
+    if rewrite is None:
+        why = (member.stalled or "it has not got that far") if member.connected else "it is not connected"
+        return f"{node} will rewrite its file later: {why}"
+    before, after = (f"{size / (1 << 20):,.1f} MiB" for size in (rewrite.before_bytes, rewrite.after_bytes))
+    return {
+        "done": f"{node} has rewritten its file: {f'{before} -> ' if rewrite.before_bytes else ''}{after}",
+        "running": f"{node} is rewriting its file of {before}",
+        "failed": f"{node} goes on with its old file: {rewrite.reason}",
+    }.get(rewrite.state, f"{node} will rewrite its file later: {rewrite.reason}")

@@ -85,7 +85,11 @@ class Scanned(Struct, frozen=True, tag="scanned"):
     """Whether it has shown that the copies from before its start are right."""
 
 
-Verdict = Admitted | Settled | Abandoned | Split | Keep | Dismiss | AllowVersion | Scan | Scanned
+class Shrink(Struct, frozen=True, tag="shrink"):
+    """An operator wants each node to write its file anew. That changes no row."""
+
+
+Verdict = Admitted | Settled | Abandoned | Split | Keep | Dismiss | AllowVersion | Scan | Scanned | Shrink
 
 
 class MachineRecord(Struct, frozen=True, omit_defaults=True):
@@ -107,6 +111,7 @@ class MachineRecord(Struct, frozen=True, omit_defaults=True):
     """With ``pass_index``, the entry at which the latest pass began."""
     compared_index: int = 0
     """A copy from before this index counts as a vote of its own."""
+    shrink_index: int = 0
 
 
 def record_after(record: MachineRecord, verdict: Verdict, entry: Entry) -> MachineRecord:
@@ -136,6 +141,8 @@ def record_after(record: MachineRecord, verdict: Verdict, entry: Entry) -> Machi
             return replace(record, scan=verdict, scan_index=entry.index)
         case Scanned(firm):
             return replace(record, scan=None, compared_index=record.pass_index if firm else record.compared_index)
+        case Shrink():
+            return replace(record, shrink_index=entry.index)
 
 
 def _dismissed(record: MachineRecord, through: int) -> MachineRecord:

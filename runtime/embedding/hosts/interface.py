@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ....base.errors import StorageError
+from ....outbox.health.facts import Rewrite
 from ....raft.core.entry import Entry, EntryKind, Snapshot
 from ....raft.node.apply.staging import OnCaptured
 from ....raft.node.loop import RaftLoop
@@ -91,6 +92,10 @@ class MachineHost(Protocol):
     @property
     def snapshot_bytes(self) -> int:
         """The size of an ordinary snapshot, which paces them."""
+
+    @property
+    def rewrite(self) -> Rewrite | None:
+        """What has become of the latest request to shrink the machine's file."""
 
     @property
     def damage(self) -> StorageError | None:

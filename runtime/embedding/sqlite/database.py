@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 import sys
 import threading
@@ -21,6 +22,7 @@ from .connection import LOCK_WAIT_S, Connection
 from .failures import damaged, in_use, storage_errors
 from .preparing import OnConnect
 from .scan import Scanner
+from .space import NEW_FILE, Space
 from .sums import CHUNK_BYTES, FRAME_HEADER_BYTES, WAL_HEADER_BYTES, PageSums
 from .writer import Writer
 
@@ -28,6 +30,10 @@ WAL_BYTES = 16 << 20
 """A WAL of this size is copied into the database, and then used again from its start."""
 READER_WAIT_S = 0.1
 """How long writes then wait for older views to end, for each ``WAL_BYTES`` that the WAL has."""
+TIDY_WAL_BYTES = 4 << 20
+"""While the file shrinks, a WAL of this size is emptied, so that shrinking needs hardly any room."""
+TIDY_WAIT_S = 0.02
+"""How long that waits for older views to end. It is tried again later."""
 SCRUB_BYTES = 8 << 20
 """How much of the file is verified when it is opened, and with each slice of a scan."""
 
@@ -48,6 +54,9 @@ class Database:
             self.writer = Writer(path, "rw", compare=compare, on_connect=on_connect)
             stack.callback(self.writer.dispose)
             self.scanner = Scanner(self.writer)
+            self.space, self._is_untidy = Space(self.writer), False
+            if not os.fstat(self._file).st_size:
+                self.writer.own(NEW_FILE)
             self.writer.own("PRAGMA journal_mode = WAL").fetchall()
             self.writer.own(f"PRAGMA journal_size_limit = {WAL_BYTES}").fetchall()
             self.writer.own("PRAGMA schema_version").fetchall()  # The first read creates the WAL.
@@ -154,6 +163,32 @@ class Database:
             self._wait_above = 0
         elif waits:
             self._wait_above = 2 * size
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether neither a batch nor a copy is open."""
+        return not (self._copies or self.writer.in_transaction or self.writer.failure)
+
+    def tidy(self, *, erases: bool) -> bool:
+        """Take a step towards a file without free pages. Returns whether another can follow at once.
+
+        Only a checkpoint makes the main file shorter, and overwrites deleted rows in it. ``erases`` asks for one.
+        """
+        wal_bytes = os.fstat(self._wal).st_size
+        self._is_untidy |= erases and wal_bytes > 0
+        if not self.is_idle:
+            return False
+        is_loose = self.space.is_loose()
+        if is_loose and wal_bytes <= TIDY_WAL_BYTES and self.space.give_back():
+            self._is_untidy = True
+            return True
+        if not (self._is_untidy or (is_loose and wal_bytes)):
+            return False
+        growth = self.space.sizes()[0] - os.fstat(self._file).st_size
+        if growth > 0 and shutil.disk_usage(self._path).free < growth + TIDY_WAL_BYTES:
+            return False  # A checkpoint that fails stops the node, and this one can wait.
+        self._is_untidy = bool(self._checkpoint("TRUNCATE", TIDY_WAIT_S)[0])
+        return is_loose and not self._is_untidy
 
     def empty_wal(self) -> None:
         """Make the main file complete and durable by itself."""

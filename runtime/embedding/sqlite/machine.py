@@ -6,19 +6,22 @@ import hashlib
 import inspect
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
 from ....base.errors import ConfigurationError, ProposalRejected, StorageCorrupt, StorageError
-from ..hosts.disk.bookmarks import CopyDamaged
+from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
+from ..hosts.disk.upkeep import FileFacts, NotRewritten
 from ..protocols import ApplyContext, DiskStateMachine
 from . import files
-from .connection import Connection
+from .connection import LOCK_WAIT_S, Connection
 from .database import Database
 from .failures import storage_errors
 from .interrupting import interrupt
+from .rewriting import rewrite, rewritten_at
+from .space import blanked
 from .statements import check_syntax, checked_verb, fingerprint, split
 from .writer import Writer
 
@@ -35,7 +38,7 @@ OWN_TABLES = (
 _ADD_BOOKMARK = "INSERT OR REPLACE INTO _fencepost_bookmarks VALUES (?, ?) -- internal"
 _DELETE_BOOKMARKS = "DELETE FROM _fencepost_bookmarks WHERE log_index < ? -- internal"
 _ADD_VERSION = "INSERT INTO _fencepost_versions VALUES (?, ?) -- internal"
-_VERSIONS = "SELECT version, fingerprint FROM _fencepost_versions ORDER BY version -- internal"
+_VERSIONS = "SELECT version, fingerprint FROM _fencepost_versions WHERE version > 0 ORDER BY version -- internal"
 
 
 class SqliteMachine(DiskStateMachine[C, R]):
@@ -233,8 +236,10 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 sizes[name] = os.path.getsize(f"{self._path}{suffix}")
         return sizes
 
-    def snapshot(self) -> AbstractContextManager[Iterable[bytes]]:
-        return self._database.copy()
+    @contextmanager
+    def snapshot(self) -> Iterator[Iterable[bytes]]:
+        with self._database.copy() as chunks:
+            yield blanked(chunks)
 
     def restore(self, chunks: Iterable[bytes], index: int, bookmark: bytes) -> None:
         """This also replaces a file that ``open`` has found damaged."""
@@ -269,6 +274,30 @@ class SqliteMachine(DiskStateMachine[C, R]):
             self._close_database()
             files.replace(self._path, draft)
             self._open_database()
+
+    def _tidy(self, *, erases: bool) -> bool:
+        with storage_errors("shrinking", self._path):
+            return self._database.tidy(erases=erases)
+
+    def _file(self) -> FileFacts:
+        with storage_errors("reading", self._path):
+            database = self._database
+            return FileFacts(database.space.sizes()[0], rewritten_at(database.writer), database.is_idle)
+
+    def _rewrite(self, index: int, ends: Callable[[], bool], alone: Callable[[], AbstractContextManager[None]]) -> None:
+        """Replace the file by one without free pages. ``alone`` keeps queries out. Raises :class:`NotRewritten`."""
+        with files.draft_of(self._path) as draft, ExitStack() as stack:
+            try:
+                rewrite(self._database, draft, index, self._on_connect, ends)
+                stack.enter_context(alone())
+            except StateDamaged:
+                raise
+            except (StorageError, TimeoutError) as error:
+                raise NotRewritten(getattr(error, "message", str(error))) from error
+            with storage_errors("replacing", self._path):
+                if self._database._checkpoint("TRUNCATE", LOCK_WAIT_S)[0]:
+                    raise NotRewritten(f"another program is reading {self._path}")
+            self._replace(draft)
 
     def close(self) -> None:
         self._opened.close()

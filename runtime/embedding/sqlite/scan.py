@@ -50,7 +50,8 @@ _SCHEMA = f"""WITH objects AS (SELECT type, name, tbl_name, rootpage FROM sqlite
             FROM tables t, pragma_table_xinfo(t.name) c
         UNION ALL SELECT printf('key %s %d %d %d %s', hex(i.name), i."unique", i.partial, c.seqno, hex(c.name))
             FROM tables t, pragma_index_list(t.name) i, pragma_index_info(i.name) c
-        UNION ALL SELECT printf('version %d %s', version, hex(fingerprint)) FROM {OWN_PREFIX}_versions){INTERNAL}"""
+        UNION ALL SELECT printf('version %d %s', version, hex(fingerprint)) FROM {OWN_PREFIX}_versions
+            WHERE version > 0){INTERNAL}"""
 """It leaves out SQL text and declared types, which SQLite writes itself for some statements."""
 _FITTING = f"""SELECT n - 1 FROM (SELECT count(*) OVER w AS n, sum(size) OVER w AS total FROM ({{}})
     WINDOW w AS (ROWS UNBOUNDED PRECEDING)) WHERE total > {SLICE_BYTES} LIMIT 1"""

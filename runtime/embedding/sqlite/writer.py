@@ -32,6 +32,7 @@ _SETTINGS = (
     "foreign_keys = ON",
     "recursive_triggers = OFF",
     "trusted_schema = ON",
+    "secure_delete = ON",
 )
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
 _HARMLESS_PRAGMAS = {

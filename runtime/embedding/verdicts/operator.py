@@ -17,6 +17,8 @@ from ....api.machine import (
     MachineFindings,
     MachineStatus,
     MemberProgram,
+    ShrinkMachine,
+    ShrinkRequested,
     StateKept,
     UpgradeMachine,
     VersionAllowed,
@@ -25,11 +27,12 @@ from ....api.method import serves
 from ....base.errors import FencepostError, LeadershipLost, NotFound, NotLeader, WrongState
 from ....base.levels import VERDICTS_LEVEL
 from ....base.replies import Reply
+from ....outbox.health.facts import NodeFacts
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.events import Refused
 from ....raft.core.level import UpgradeRefused
 from ....raft.node.apply.cluster import encode_change
-from ....raft.node.apply.verdicts import AllowVersion, Dismiss, Keep, Verdict
+from ....raft.node.apply.verdicts import AllowVersion, Dismiss, Keep, Shrink, Verdict
 from ....raft.node.calls import PendingCall, refused_as, require_leader, unknown
 from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import ProposalSink
@@ -50,6 +53,7 @@ class MachineCalls:
     cluster_id: str
     versions: Mapping[str, int]
     """Of the other members' machines."""
+    reports: Callable[[], Sequence[NodeFacts]]
 
     def _leading_court(self) -> Court:
         require_leader(self.loop, self.leader_address)
@@ -70,12 +74,15 @@ class MachineCalls:
         if record.pass_ns:
             comparison = Comparison(record.pass_ns, record.scan is not None, record.compared_index == record.pass_index)
         members = self._members(court)
-        return MachineStatus(self.cluster_id, program, court.gate.status(), members, _findings(court), comparison)
+        versions, found = court.gate.status(), _findings(court)
+        return MachineStatus(self.cluster_id, program, versions, members, found, comparison, record.shrink_index)
 
     def _members(self, court: Court) -> list[MemberProgram]:
         members, ballots, reports = court.members, court.judge.ballots(), court.stalls.reports()
         versions = {**self.versions, self.loop.raft.node_id: court.gate.status().supported}
         known, absent = members.known(), members.disconnected()
+        latest = court.docket.record.shrink_index
+        rewrites = {each.node: each.rewrite for each in self.reports() if each.rewrite and each.rewrite.index == latest}
         return [
             MemberProgram(
                 node=node,
@@ -85,6 +92,7 @@ class MachineCalls:
                 sqlite=known[node].library if node in known else "",
                 difference=ballots[node].difference if node in ballots else "",
                 stalled=reports[node].reason if node in reports else "",
+                rewrite=rewrites.get(node),
             )
             for node in sorted({self.loop.raft.node_id, *members.others()})
         ]
@@ -124,6 +132,13 @@ class MachineCalls:
             raise WrongState("the replicas are not split, and no member has given way", next_step=_STATUS)
         kept = StateKept(node, [each for each in members if each != node])
         self._record(court, None if request.dry_run else Keep(node), request.limit_s, reply, kept)
+
+    @serves(ShrinkMachine)
+    def shrink(self, request: ShrinkMachine, reply: Reply[ShrinkRequested]) -> None:
+        court = self._leading_court()
+        if not court.members.own.library:
+            raise WrongState("only the file of a SqliteMachine can be shrunk", next_step=_STATUS)
+        self._record(court, Shrink(), request.limit_s, reply, ShrinkRequested())
 
     def _why_not_kept(self, court: Court, member: MemberProgram) -> str:
         """A node that has given way still has its own state, until a copy arrives."""

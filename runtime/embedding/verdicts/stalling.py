@@ -30,6 +30,7 @@ from ....raft.ports import Randomness
 from ...peer_reports import PeerReports
 from ...ports import PeerNetwork
 from ..applying.applier import CannotApply
+from ..hosts.lag import LAG_TIMEOUTS
 from ..hosts.staging import Staging
 
 _LOG = get_logger("fencepost.node")
@@ -111,6 +112,9 @@ class StallWatch(LoopObserver):
         if now >= self._report_at:
             self._report_at = now + loop.raft.options.heartbeat_interval
             self._tell(self.reports()[loop.raft.node_id])
+        if (rewrite := self._staging.host.rewrite) and rewrite.state == "running" and not reason:
+            # An operator has asked for this pause, and the others have it too. Catching up then takes a moment.
+            self._untroubled_at = now + LAG_TIMEOUTS * loop.raft.options.election_timeout
         # By this time, a member that lags for the same reason, such as a long migration, has said so.
         has_lagged = now >= self._untroubled_at + loop.raft.options.election_timeout
         cannot_lead = reason or has_lagged or loop.applier.last_applied < loop.raft.term_start_index

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from fencepost import NotFound, ProposalAbandoned, WrongState
-from fencepost.api.machine import DismissFindings, GetMachine, KeepState, UpgradeMachine
+from fencepost.api.machine import DismissFindings, GetMachine, KeepState, ShrinkMachine, UpgradeMachine
 from fencepost.base.principal import Principal
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.level import LevelTooLow, UpgradeRefused
@@ -93,7 +93,7 @@ async def test_the_errors_need_the_right_to_read_and_the_changes_the_right_to_op
         leader = await fleet.leader()
         assert await call_as(fleet, leader, "read", "machine.status") == "ok"
         assert await call_as(fleet, leader, "submit", "machine.status") == "PERMISSION_DENIED"
-        for method in ("machine.dismiss", "machine.upgrade", "machine.keep"):
+        for method in ("machine.dismiss", "machine.upgrade", "machine.keep", "machine.shrink"):
             assert await call_as(fleet, leader, "read", method, node="n1") == "PERMISSION_DENIED"
 
 
@@ -174,6 +174,6 @@ async def test_the_methods_need_their_feature_level(tmp_path):
     file = fleet.config_file("n1")
     file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 6"))
     async with fleet:
-        for request in (GetMachine(), DismissFindings(), UpgradeMachine(), KeepState("n1")):
+        for request in (GetMachine(), DismissFindings(), UpgradeMachine(), KeepState("n1"), ShrinkMachine()):
             with pytest.raises(LevelTooLow, match="needs feature level 7"):
                 await ask(fleet, request)

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Any
 
 from .....base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
+from .....outbox.health.facts import Rewrite
 from .....raft.core.entry import EntryKind, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.runner import run_on
@@ -25,6 +26,7 @@ from .bookmarks import Home
 from .reads import DiskReads
 from .state import DiskState
 from .trimming import Trimmer
+from .upkeep import Upkeep
 
 BATCH_NS = 50_000_000
 """A batch ends after this time, so that the first results of a slow machine do not wait for all the others."""
@@ -35,6 +37,7 @@ _Prepared = tuple[Head | None, Ids]
 class DiskHost:
     keeps_files = True
     batch_ns = BATCH_NS
+    _upkeep: Upkeep | None = None
 
     def __init__(self, state: DiskState[Any, Any]) -> None:
         self.state = state
@@ -50,6 +53,10 @@ class DiskHost:
     def damage(self) -> StorageError | None:
         return self.state.damage
 
+    @property
+    def rewrite(self) -> Rewrite | None:
+        return self._upkeep.rewrite if self._upkeep else None
+
     # -- starting and closing -----------------------------------------------------------------------
 
     def start(self, site: Site) -> None:
@@ -58,6 +65,9 @@ class DiskHost:
         self._site, self._runner = site, site.make_runner("machine")
         self.reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"))
         loop.observe(Trimmer(self.state, loop))
+        if self.applier.program.library:
+            self._upkeep = Upkeep(self.state, loop, self._run)
+            loop.observe(self._upkeep)
         home = Home(directory.cluster_id, directory.incarnation, directory.node_id, directory.instance_id)
         self._run(partial(self.state.open, home, loop.raft.log.last_index, _position_in(self._adopted[0])))
 

@@ -14,28 +14,37 @@ _LOG = get_logger("fencepost.embedding")
 
 
 class SharedUse:
-    """A lock for many readers or one writer. The node's loop starts no reads while a writer waits."""
+    """A lock for many readers or one writer. New readers wait for a writer that is waiting."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._readers = 0
+        self._is_wanted = False
 
     @contextmanager
     def shared(self) -> Iterator[None]:
         with self._changed:
+            while self._is_wanted:
+                self._changed.wait()
             self._readers += 1
         try:
             yield
         finally:
             with self._changed:
                 self._readers -= 1
-                self._changed.notify()
+                self._changed.notify_all()
 
     @contextmanager
-    def excluded(self) -> Iterator[None]:
+    def excluded(self, wait_s: float | None = None) -> Iterator[None]:
         with self._changed:
-            self._changed.wait_for(lambda: not self._readers)
-            yield
+            self._is_wanted = True
+            try:
+                if not self._changed.wait_for(lambda: not self._readers, wait_s):
+                    raise TimeoutError(f"a query has not ended within {wait_s:g} s")
+                yield
+            finally:
+                self._is_wanted = False
+                self._changed.notify_all()
 
 
 class StateCopy(Iterator[bytes]):

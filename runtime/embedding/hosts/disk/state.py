@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
@@ -175,6 +175,10 @@ class DiskState(Generic[C, R]):
             self.release(copy)
         with self._readers.excluded():
             yield
+
+    def without_queries(self, wait_s: float) -> AbstractContextManager[None]:
+        """Entering it raises TimeoutError if a query lasts for longer."""
+        return self._readers.excluded(wait_s)
 
     def close(self) -> None:
         with self._alone():

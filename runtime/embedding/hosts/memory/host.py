@@ -19,7 +19,7 @@ STRIDE_ENTRIES = 16
 
 class MemoryHost:
     keeps_files = False
-    damage = None
+    damage = rewrite = None
     batch_ns = BUDGET_NS
     adopted_is_whole = True
     is_closing = False

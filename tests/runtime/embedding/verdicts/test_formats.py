@@ -24,6 +24,7 @@ RECORDS = {
     '{"type":"allow-version","version":2}': verdicts.AllowVersion(2),
     '{"type":"scan","table":"t","after":"AQ=="}': verdicts.Scan("t", b"\x01"),
     '{"type":"scanned","firm":true}': verdicts.Scanned(True),
+    '{"type":"shrink"}': verdicts.Shrink(),
 }
 
 
