@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import sqlite3
+import tarfile
 
 import pytest
 
 from fencepost.runtime.embedding.sqlite.transfer import backups
 from fencepost.runtime.embedding.sqlite.transfer.integrity import DAMAGE_LISTED_MAX
 
+from ...project.tree import ROOT
 from ..running import error_of, run
 from .support import (
     HOOK,
@@ -181,3 +183,13 @@ def test_an_export_replaces_nothing_by_surprise(tmp_path):
         assert "is in use" in refusal(other, "--force")
     other.unlink()
     assert "has a -wal file" in refusal(other)
+
+
+@pytest.mark.slow
+def test_a_backup_of_release_0_6_0_is_checked_and_exported(tmp_path):
+    with tarfile.open(ROOT / "tests/compat/releases/0.6.0/stored.tar.xz") as stored:
+        (saved := tmp_path / "saved").write_bytes(stored.extractfile("stored/seats/log/saved.snapshot").read())
+    assert unchecked(run("snapshot", "inspect", str(saved), "-o", "json")) == ""
+    cli("machine", "export", out := tmp_path / "out.db", "--backup", saved)
+    assert select(out, "SELECT count(*) FROM seats") > [(0,)]
+    assert dry_run(out)["findings"] == []

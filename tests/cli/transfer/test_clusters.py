@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
 import shutil
@@ -10,9 +11,24 @@ import pytest
 
 from fencepost import ConfigurationError
 from fencepost.base.errors import StateMismatch
+from fencepost.runtime.embedding.sqlite import scan
 
+from ...runtime.embedding.sqlite.support import opened, slices, written
 from ...waiting import eventually_async
-from .support import SHOP, cli, cli_beside, cluster_of, contents, database, dry_run, found, import_node, rows, select
+from .support import (
+    NUMBERS,
+    SHOP,
+    cli,
+    cli_beside,
+    cluster_of,
+    contents,
+    database,
+    dry_run,
+    found,
+    import_node,
+    rows,
+    select,
+)
 
 pytestmark = pytest.mark.slow
 ITEMS = "SELECT rowid, name FROM items ORDER BY 1"
@@ -136,3 +152,24 @@ async def test_another_schema_or_the_originals_path_is_refused_with_the_remedy(t
     with pytest.raises(StateMismatch) as mismatch:
         await cluster_of(schema, tmp_path).__aenter__()
     assert "fencepost machine import" in mismatch.value.next_step
+
+
+def test_a_scan_covers_every_row_of_a_file_in_utf_16(tmp_path, monkeypatch):
+    """No file that a machine creates has this encoding."""
+    monkeypatch.setattr(scan, "SLICE_ROWS", 7)
+    script = f"""PRAGMA encoding = 'UTF-16le'; CREATE TABLE t (k TEXT PRIMARY KEY, v) WITHOUT ROWID;
+        {NUMBERS} INSERT INTO t SELECT char(i * 97, 233) || i, 'é' || i FROM n WHERE i <= 30"""
+    found(file := database(tmp_path / "a.db", script), tmp_path / "n1")
+    schema = dry_run(file)["schema"]
+
+    async def start():
+        async with cluster_of(schema, tmp_path) as cluster:
+            await cluster.nodes["n1"].propose("DELETE FROM t WHERE 0")
+
+    asyncio.run(start())
+    with opened(tmp_path / "n1.state", schema) as machine:
+        seen = {tuple(slices(machine))}
+        for number in range(1, 31):
+            assert written(machine, f"UPDATE t SET v = 'è{number}' WHERE v = 'é{number}'")
+            seen.add(tuple(slices(machine)))
+    assert len(seen) == 31
