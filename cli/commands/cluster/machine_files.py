@@ -20,6 +20,7 @@ from ....runtime.embedding.sqlite.transfer.backups import check_target, export, 
 from ....runtime.embedding.sqlite.transfer.importing import Import, first_contents, first_label
 from ....runtime.embedding.sqlite.transfer.original import Original
 from ....runtime.embedding.sqlite.transfer.room import usual_folders, work_folder, working
+from ....runtime.embedding.sqlite.transfer.survey import Finding
 from ....storage.backup.paths import open_backup
 from ....storage.backup.restore import NewDirectory, restored_configuration
 from ....transport.wire.history import import_origin
@@ -61,19 +62,19 @@ def import_(session: Session, file: Path, directory: Path | None, dry_run: bool,
     with ExitStack() as stack:
         new = None if directory is None or dry_run else stack.enter_context(NewDirectory(directory))
         found = Import(original, hook, (lambda size: new.work_folder()) if new else _elsewhere(stack))
-        findings = [each._asdict() for each in found.findings]
-        body = {"file": str(file), "sha256": found.digest, "findings": findings, "schema": found.schema}
-        body |= {"dry_run": dry_run, "directory": None, "next": []}
-        lines = [f"{each.severity}: {each.where}: {each.what}" for each in found.findings]
+        body = {"file": str(file), "sha256": found.digest, "findings": _listed(session, found.findings)}
+        body |= {"schema": found.schema, "dry_run": dry_run, "directory": None, "next": []}
         if refusal := _refusal(found, file, force=options["force"]):
-            session.render.show_text("MachineImport", body, lines)
+            session.render.show_text("MachineImport", body, ())
             raise refusal
         if options["schema"]:
             _write_schema(options["schema"], found.schema)
         if new is None or configuration is None:
-            session.render.show_text("MachineImport", body, [*lines, f"{file} can be imported; no cluster was founded"])
+            session.render.show_text("MachineImport", body, [f"{file} can be imported; no cluster was founded"])
             return
-        path, label = found.write_file(), first_label(configuration)
+        (path, late), label = found.write_file(), first_label(configuration)
+        for note in late:
+            session.render.warning(note)
         made = new.found(
             label,
             lambda: first_contents(path),
@@ -87,8 +88,8 @@ def import_(session: Session, file: Path, directory: Path | None, dry_run: bool,
     others = [_command(file, other, options) for other in configuration.members if other != identity.node_id]
     body |= {"directory": str(made.path), "cluster_id": identity.cluster_id, "node": identity.node_id}
     body |= {"incarnation": identity.incarnation, "next": others}
-    lines.append(f"imported {file} into {directory}, for node {identity.node_id} of cluster {identity.cluster_id}")
-    session.render.show_text("MachineImport", body, [*lines, *_next_steps(file, others, identity.incarnation, options)])
+    line = f"imported {file} into {directory}, for node {identity.node_id} of cluster {identity.cluster_id}"
+    session.render.show_text("MachineImport", body, [line, *_next_steps(file, others, identity.incarnation, options)])
 
 
 def _founders(directory: Path | None, options: dict[str, Any]) -> Configuration:
@@ -111,6 +112,13 @@ def _founders(directory: Path | None, options: dict[str, Any]) -> Configuration:
 
 def _elsewhere(stack: ExitStack) -> Callable[[int], Path]:
     return lambda size: stack.enter_context(work_folder([*usual_folders(), Path()], size))
+
+
+def _listed(session: Session, findings: list[Finding]) -> list[dict[str, str]]:
+    """A person sees them at once, because the copying can take long."""
+    for each in findings if session.render.format == "table" else ():
+        session.render.line(f"{each.severity}: {each.where}: {each.what}")
+    return [each._asdict() for each in findings]
 
 
 def _refusal(found: Import, file: Path, *, force: bool) -> CheckFailed | None:

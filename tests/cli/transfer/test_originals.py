@@ -71,7 +71,7 @@ FIT = """
     CREATE VIEW v AS WITH a AS (SELECT 1), random(x) AS (SELECT 2) SELECT * FROM random;
     CREATE TABLE words_content (text); CREATE VIRTUAL TABLE words USING fts5(text, content = 'words_content');
     CREATE TABLE texts (text); CREATE VIRTUAL TABLE old USING fts4(content="texts");
-    CREATE VIRTUAL TABLE own USING fts5(text); INSERT INTO own VALUES ('green tea');
+    CREATE VIRTUAL TABLE own USING fts5(own_data); INSERT INTO own VALUES ('green tea');
     CREATE VIRTUAL TABLE boxes USING rtree(id, low, high); INSERT INTO boxes VALUES (1, 2, 3);
     CREATE TABLE pairs (a, b NOT NULL, c AS (a + 1), PRIMARY KEY (a, b)) WITHOUT ROWID;
 """

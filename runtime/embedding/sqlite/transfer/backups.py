@@ -88,7 +88,7 @@ def check_database(disk: Disk, file: BackupFile, on_connect: OnConnect | None) -
 
     def check(header: bytes, chunks: Iterator[bytes]) -> Integrity | Checked:
         try:
-            with ExitStack() as stack:
+            with working("checking the database", usual_folders()[0]), ExitStack() as stack:
                 if size_bytes <= IN_MEMORY_BYTES_MAX and hasattr(sqlite3.Connection, "deserialize"):
                     db = stack.enter_context(closing(PlainDatabase(None, on_connect)))
                     image = bytearray().join(chunks)
@@ -96,7 +96,6 @@ def check_database(disk: Disk, file: BackupFile, on_connect: OnConnect | None) -
                     db.deserialize(image)
                 else:
                     folder = stack.enter_context(work_folder([*usual_folders(), file.path.parent], size_bytes))
-                    stack.enter_context(working("checking the database", folder.parent))
                     db = stack.enter_context(closing(PlainDatabase(_write(folder / "copy", chunks), on_connect)))
                 return check_integrity(db, header)
         except StorageError as error:
@@ -149,6 +148,7 @@ def export(copy: Path, file: BackupFile, target: Path, on_connect: OnConnect | N
         notes = _notes(file, found)
         with closing(PlainDatabase(copy, on_connect, writable=True)) as db:
             _strip(db)
+            notes += db.merge_full_text()
             _notes(file, Integrity(db.rebuild(found.stale)))
             db.compact_into(draft, "NONE")
         with draft.open("rb+") as made:
@@ -162,9 +162,8 @@ def export(copy: Path, file: BackupFile, target: Path, on_connect: OnConnect | N
 
 
 def _strip(db: PlainDatabase) -> None:
-    db.write_without_journal()
+    db.write_without_syncs()
     is_imported = db.value("SELECT count(*) FROM sqlite_master WHERE name = ?", IMPORTED)
     for name in HEADER_FIELDS:
         db.execute(f"PRAGMA {name} = {db.value(f'SELECT {name} FROM {IMPORTED}') if is_imported else 0}")
     db.drop_tables(f"{OWN_PREFIX}*")
-    db.merge_full_text()

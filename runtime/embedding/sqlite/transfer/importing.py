@@ -55,8 +55,8 @@ class Import:
         self._stale, self.schema = checked.stale, found.schema
         self.findings = [*found.findings, *(Finding("note", "integrity", line) for line in checked.unchecked)]
 
-    def write_file(self) -> Path:
-        """Make the machine's file, in the folder for working copies."""
+    def write_file(self) -> tuple[Path, list[str]]:
+        """Make the machine's file, in the folder for working copies. Also returns warnings."""
         path = self._folder_for(self.size_bytes) / "database"
         with working(f"copying {self._original.name}", path.parent.parent):
             with closing(PlainDatabase(self._source, self._on_connect)) as db:
@@ -66,13 +66,14 @@ class Import:
                 self._source.unlink()
             with closing(PlainDatabase(path, self._on_connect, writable=True)) as db:
                 self._convert(db)
-        return path
+                warnings = db.merge_full_text()
+                db.executescript("PRAGMA incremental_vacuum")
+        return path, warnings
 
     def _convert(self, db: PlainDatabase) -> None:
-        db.write_without_journal()
+        db.write_without_syncs()
         db.execute("PRAGMA auto_vacuum = INCREMENTAL")  # The original's may have been FULL.
         db.drop_tables("sqlite_stat*")
-        db.merge_full_text()
         if failures := db.rebuild(self._stale):
             raise self._original.damaged(failures)
         fields = [db.value(f"PRAGMA {name}") for name in HEADER_FIELDS]
@@ -82,7 +83,6 @@ class Import:
         db.execute(f"INSERT INTO {OWN_PREFIX}_versions VALUES (1, ?)", (fingerprint(self.schema),))
         # A machine checks its schema only against a file that has a bookmark. It replaces this one by its own.
         db.execute(f"INSERT INTO {OWN_PREFIX}_bookmarks VALUES (0, x'')")
-        db.executescript("PRAGMA incremental_vacuum")
 
 
 def first_label(configuration: Configuration) -> Snapshot:

@@ -15,7 +15,11 @@ DAMAGE_LISTED_MAX = 10
 HEADER_BYTES = 100
 MAGIC = b"SQLite format 3\0"
 
-_ABOUT_INDEX = re.compile(r"(?:missing from|entries in|non-unique entry in) index (.+)|index (.+?) stores an imprecise")
+_ABOUT_INDEX = re.compile(r"(?:missing from|differ from|entries in|non-unique entry in) index (.+)")
+_IMPRECISE = re.compile(r"index (.+) stores an imprecise floating-point value")
+_OUT_OF_STEP = re.compile(
+    r"(malformed|unable to validate the) inverted index|fts5: (checksum mismatch|missing row|corruption in table)"
+)
 _EXPRESSION, _VIRTUAL_COLUMN = -2, 2
 
 
@@ -70,18 +74,20 @@ def _run(db: PlainDatabase, pragma: str, found: Integrity, writer: tuple[int, in
     # An index that cannot be checked gives a line for each row, so SQLite must not stop at some number of lines.
     with closing(db.execute(f"PRAGMA {pragma}({2**31 - 1})")) as lines:
         for (line,) in lines:
-            index = (about[1] or about[2]) if (about := _ABOUT_INDEX.search(line)) else None
+            index = about[1] if (about := _ABOUT_INDEX.search(line)) else None
             if line == "ok":
                 continue
             if index in collated or (index in computed and db.stand_ins.called):
                 unknown.add(f"index {index}")
             elif index is not None and index in computed and writer != sqlite3.sqlite_version_info:
                 found.stale.add(index)
+            elif imprecise := _IMPRECISE.match(line):
+                found.stale.add(imprecise[1])
             elif "PRIMARY KEY order for " in line and (name := line.partition(" order for ")[2]) in collated:
                 unknown.add(f"the order of {name}")
             elif " value in " in line and (name := line.partition(" value in ")[2]) in generated:
                 unknown.add(f"column {name}")
-            elif re.match("(malformed|unable to validate the) inverted index", line):
+            elif _OUT_OF_STEP.match(line):
                 found.unchecked.append(f"a full-text index may be out of step with its rows: {line}")
             else:
                 found.damage += [part for part in line.splitlines() if not part.startswith("***")]

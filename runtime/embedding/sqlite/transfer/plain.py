@@ -80,28 +80,28 @@ class PlainDatabase(sqlite3.Connection):
     def value(self, sql: str, *parameters: object) -> int:
         return int(self.execute(sql, parameters).fetchall()[0][0] or 0)
 
-    def write_without_journal(self) -> None:
-        """A working copy is thrown away after any failure."""
-        self.execute("PRAGMA journal_mode = OFF").fetchall()
+    def write_without_syncs(self) -> None:
+        """A working copy is thrown away after a crash."""
         self.execute("PRAGMA synchronous = OFF")
+        self.execute("PRAGMA journal_mode = DELETE").fetchall()
 
     def drop_tables(self, pattern: str) -> None:
         names = self.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB ?", (pattern,))
         for (name,) in names.fetchall():
             self.execute(f"DROP TABLE {quoted(name)}")
 
-    def merge_full_text(self) -> None:
-        """A full-text index keeps the words of deleted rows until its segments are merged."""
-        for name, sql in self.execute(
-            "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage"
-        ).fetchall():
-            if _FULL_TEXT.search(sql):
-                try:
-                    self.execute(f"INSERT INTO {quoted(name)} ({quoted(name)}) VALUES ('optimize')")
-                except sqlite3.Error as error:
-                    if is_local(error):
-                        raise
-                    raise ConfigurationError(f"{name} cannot be opened: {error}", next_step=GIVE_HOOK) from error
+    def merge_full_text(self) -> list[str]:
+        """A full-text index keeps the words of deleted rows until its segments are merged. Returns the failures."""
+        failures = []
+        virtual = self.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage").fetchall()
+        for name in (name for name, sql in virtual if _FULL_TEXT.search(sql)):
+            try:
+                self.execute(f"INSERT INTO {quoted(name)} ({quoted(name)}) VALUES ('optimize')")
+            except sqlite3.Error as error:
+                if is_local(error) and error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT_VTAB:
+                    raise
+                failures.append(f"the full-text index {name} may keep the words of deleted rows: {error}")
+        return failures
 
     def rebuild(self, indexes: set[str]) -> list[str]:
         """Returns the failures. Keys that were distinct in another SQLite may be equal in this one."""

@@ -50,6 +50,8 @@ def working(doing: str, folder: Path) -> Iterator[None]:
     try:
         yield
     except (OSError, sqlite3.Error) as error:
+        if code_of(error) == sqlite3.SQLITE_INTERRUPT:  # SQLite has swallowed the signal's exception.
+            raise KeyboardInterrupt from None
         if is_full(error) if isinstance(error, OSError) else code_of(error) == sqlite3.SQLITE_FULL:
             remedy = f"make room for the database twice in {folder}, and try again"
             raise StorageFull(f"no space left while {doing}", next_step=remedy) from error

@@ -9,6 +9,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -83,18 +84,23 @@ def _shadow_tables(objects: list[_Object], on_connect: OnConnect | None) -> set[
     """The tables that virtual tables create for themselves. Names do not tell: ``x_content`` can be the user's."""
     shadows: set[str] = set()
     for virtual in (each for each in objects if each.is_virtual):
-        with closing(PlainDatabase(None, on_connect)) as db:
-            with suppress(sqlite3.Error):
-                try:
-                    db.execute(virtual.sql)
-                except sqlite3.Error:  # It may need the table that it names.
-                    for each in objects:
-                        if each.kind in ("table", "view") and each != virtual and each.name in virtual.sql:
-                            db.stand_ins.retrying(lambda sql=each.sql: db.execute(sql))  # type: ignore[misc]
-                    db.execute(virtual.sql)
-            made = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
-        shadows |= {name for name in made if name not in virtual.sql}
+        # It may need the table that it names.
+        named = [
+            each.sql for each in objects if each.name in virtual.sql and each.kind != "trigger" and each != virtual
+        ]
+        shadows |= _made_by(virtual, [], on_connect) or _made_by(virtual, named, on_connect)
     return shadows
+
+
+def _made_by(virtual: _Object, first: list[str], on_connect: OnConnect | None) -> set[str]:
+    with closing(PlainDatabase(None, on_connect)) as db:
+        for sql in (*first, virtual.sql):
+            before = db.value("SELECT max(rowid) FROM sqlite_master")
+            with suppress(sqlite3.Error):
+                db.stand_ins.retrying(partial(db.execute, sql))
+        return {
+            name for (name,) in db.execute("SELECT name FROM sqlite_master WHERE rowid > ? AND rootpage", (before,))
+        }
 
 
 class _Trial:
