@@ -24,10 +24,12 @@ KINDS_BYTES_MAX = 8 << 10
 """The most that the names of the kinds may add to a handshake. If they are longer, none is announced."""
 
 
-RULES_VERSION = 1
+RULES_VERSION = 2
 """The version of our own rules about what ``apply`` may do, and what then happens. Raise it with any change of them.
 
 An entry is applied under the rules that the log has admitted before it. They are 0 before feature level 7.
+Version 2 changes ``SqliteMachine``: ``'now'`` is the entry's time, every insert has a ``lastrowid``, ``REGEXP`` exists,
+and a table can be dropped before those that refer to it.
 """
 
 

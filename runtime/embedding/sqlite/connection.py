@@ -17,7 +17,7 @@ from ....base.errors import StorageError
 from .failures import code_of, is_local, storage_failure
 from .preparing import OnConnect, prepare
 from .statements import OWN_PREFIX as OWN_PREFIX
-from .statements import OWN_TRANSACTIONS, checked_verb, inserted_table, refused, split
+from .statements import OWN_TRANSACTIONS, checked_verb, hides_inserts, inserted_table, refused, split
 
 ROW_TRIGGERS = f"{OWN_PREFIX}_rows_"
 """How the names of the triggers begin that hash written rows."""
@@ -26,7 +26,12 @@ LOCK_WAIT_S = 5.0
 CHECKED_CHARACTERS_MAX = 1 << 18
 """The total length of the statements that a connection remembers as checked."""
 
-ROW_VERBS = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
+NO_ROWID = 2**63 - 1
+"""No row may have it."""
+
+_HIDES_INSERTS = "hides inserts"
+"""It stands in for the verb of such a statement."""
+ROW_VERBS = frozenset({_HIDES_INSERTS, "SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"})
 Run = Callable[[sqlite3.Cursor, str, Any], object]
 _execute = sqlite3.Cursor.execute
 _new_cursor = sqlite3.Connection.cursor
@@ -59,9 +64,11 @@ def _fetching(fetch: Callable[..., Any]) -> Any:
 class Cursor(sqlite3.Cursor):
     """Shows each error to its connection, before the application can catch it."""
 
-    __slots__ = ("sql",)
+    __slots__ = ("own_rowid", "sql")
     connection: Connection
     sql: str
+    own_rowid: bool
+    """Whether SQLite's last rowid was ``NO_ROWID`` before the statement."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         return self.connection.run(_execute, self, sql, parameters)
@@ -90,7 +97,9 @@ class Cursor(sqlite3.Cursor):
 
     @property
     def lastrowid(self) -> int | None:
-        """None unless this statement surely made a rowid. SQLite would give an older one, which a restart forgets."""
+        """None unless this statement made a rowid. SQLite would give an older one, which a restart forgets."""
+        if self.sql and self.own_rowid:
+            return None if (rowid := super().lastrowid) == NO_ROWID else rowid
         table = inserted_table(self.sql) if self.sql and self.rowcount > 0 else None
         return super().lastrowid if table and self.connection.compiles(f"SELECT _rowid_ FROM {table}") else None
 
@@ -116,11 +125,13 @@ class Connection(sqlite3.Connection):
         self._own_cursor = _new_cursor(self)
         self.own = self._own_cursor.execute
         """Runs one of fencepost's statements. The caller must fetch all of its rows."""
-        self._checked: set[str] = set()
+        self._checked: dict[str, str] = {}
+        """The verb of each statement."""
         self._checked_characters = 0
         self._cursors: set[weakref.ref[Cursor]] = set()
         super().set_authorizer(self._authorize)
         try:
+            self.own("PRAGMA temp_store = FILE")  # Some builds would keep a sort of any size in memory.
             self.added = prepare(self, on_connect)
             """The functions that the connection lacked before version 2 of the rules."""
         except BaseException:
@@ -171,10 +182,12 @@ class Connection(sqlite3.Connection):
     def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
         if not self.is_lent:
             raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
-        cursor.sql, has_ended = sql, False
+        cursor.sql, cursor.own_rowid, has_ended = sql, False, False
         try:
-            if sql in self._checked or (verb := self._check(sql)) in ROW_VERBS:
+            if (verb := self._checked.get(sql) or self._check(sql)) in ROW_VERBS:
+                own_rowid = verb is _HIDES_INSERTS and self._forget_rowid()
                 method(cursor, sql, parameters)
+                cursor.own_rowid = own_rowid
                 has_ended = method is _execute and cursor.description is None
             else:
                 self._run_other(verb, sql, lambda: method(cursor, sql, parameters))
@@ -189,11 +202,15 @@ class Connection(sqlite3.Connection):
 
     def _check(self, sql: str) -> str:
         if (verb := checked_verb(sql)) in ROW_VERBS:
-            self._checked.add(sql)
+            verb = self._checked[sql] = _HIDES_INSERTS if verb != "SELECT" and hides_inserts(sql) else verb
             self._checked_characters += len(sql)
             if self._checked_characters > CHECKED_CHARACTERS_MAX:
-                self._checked, self._checked_characters = set(), 0
+                self._checked, self._checked_characters = {}, 0
         return verb
+
+    def _forget_rowid(self) -> bool:
+        """Returns whether SQLite's last rowid is now ``NO_ROWID``."""
+        return False
 
     def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
         """Run a statement that does not read or write rows."""
@@ -232,7 +249,7 @@ class Connection(sqlite3.Connection):
     def _authorize(
         self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
     ) -> int:
-        if not self.is_lent or (trigger is not None and trigger.startswith(ROW_TRIGGERS)):
+        if not self.is_lent or (trigger is not None and trigger.startswith(OWN_PREFIX)):
             return sqlite3.SQLITE_OK
         if refusal := self._objection(action, (first or "").lower(), second or "", database):
             self.refusal = refusal

@@ -45,6 +45,11 @@ def _tokens(sql: str) -> list[str]:
     return [token if token[0] in "'\"`[" else token.upper() for token in written_tokens(sql)]
 
 
+def located_tokens(sql: str) -> list[re.Match[str]]:
+    """The same tokens, as they are written."""
+    return [match for match in _TOKEN.finditer(sql) if match[1] not in (None, ";")]
+
+
 def _words(tokens: list[str]) -> str:
     return " ".join(["", *("?" if token[0] in "'\"`[" else token for token in tokens), ""])
 
@@ -91,6 +96,14 @@ def split(script: str) -> Iterator[str]:
 def fingerprint(script: str) -> bytes:
     """A hash that ignores layout, comments and the case of words. It is stored, so it must never change."""
     return hashlib.blake2b(" ".join(_tokens(script)).encode(), digest_size=16).digest()
+
+
+def hides_inserts(statement: str) -> bool:
+    """Whether it may insert rows, although a cursor's ``rowcount`` does not tell that."""
+    words = _words(_tokens(statement))
+    if words.startswith((" INSERT ", " REPLACE ")):
+        return " DO UPDATE " in words or " RETURNING " in words
+    return words.startswith(" WITH ") and " INTO " in words
 
 
 def inserted_table(statement: str) -> str | None:

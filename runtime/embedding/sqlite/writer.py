@@ -8,12 +8,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
+from ..applying.program import RULES_VERSION
 from ..protocols import ApplyContext
-from .connection import OWN_PREFIX, ROW_TRIGGERS, ROW_VERBS, Connection, Cursor, Run, Savepoint
+from . import dropping, timeless
+from .connection import NO_ROWID, OWN_PREFIX, ROW_VERBS, Connection, Cursor, Run, Savepoint
 from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
 from .statements import checked_verb, has_word, refused
+from .temporary import TEMPORARY
 from .written import Written
 
 T = TypeVar("T")
@@ -48,11 +51,10 @@ _FAULTS = {
 
 The statement may be half done, so the whole command fails. If the cause is damage, it fails only on this node.
 """
-_PARENTS = """SELECT k."table", t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
-    WHERE t.type = 'table' AND k."table" != t.name COLLATE NOCASE"""
+_FORGET_ROWID = f"REPLACE INTO temp.{OWN_PREFIX}_rowid VALUES ({NO_ROWID}) -- internal"
 _UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
     WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
-    AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master WHERE name NOT GLOB '{ROW_TRIGGERS}*')
+    AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master WHERE name GLOB '{OWN_PREFIX}_[0-9]*')
     AND NOT EXISTS (SELECT 1 FROM sqlite_master v WHERE type = 'table' AND NOT rootpage
                     AND t.sql GLOB 'CREATE TABLE [''"]*' AND instr(t.name, v.name || '_') = 1)"""
 """It leaves out virtual tables, and the tables in which SQLite stores them."""
@@ -62,17 +64,21 @@ class Writer(Connection):
     def __init__(self, path: Path, mode: str, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
         super().__init__(path, mode, on_connect=on_connect)
         self._functions = Functions(self)
-        self._changes_schema = False
-        self._children: dict[str, str] = {}
+        self._rules = RULES_VERSION
+        self._changes_schema = self._changed_schema = False
+        self._children: dict[str, list[str]] = {}
         self._altered: str | None = None
         self._compares = compare
         self._context = ApplyContext(0, 0, 0)
         self.written = Written(self)
         try:
+            TEMPORARY.claim(self, path.parent)
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
             for setting in _SETTINGS:
                 self.own(f"PRAGMA {setting}").fetchall()
+            self.own(f"CREATE TEMP TABLE {OWN_PREFIX}_rowid (id INTEGER PRIMARY KEY)")
             self._guard_rowids()
+            timeless.guard(self)
             if compare:
                 self.written.watch()
         except BaseException:
@@ -82,6 +88,7 @@ class Writer(Connection):
     def dispose(self) -> None:
         self._functions.close()
         super().dispose()
+        TEMPORARY.release(self)
 
     def begin(self) -> None:
         """Begin a batch, unless one is open."""
@@ -92,12 +99,16 @@ class Writer(Connection):
 
     def lend(self, context: ApplyContext, function: Callable[..., T], *arguments: Any) -> T:
         """Call ``function(self, *arguments)`` in the batch, and undo its changes if it raises."""
-        written = self.written
+        written, functions = self.written, self._functions
         written.total, self.refusal, self.fault = 0, None, None
+        if (rules := context.__dict__.get("rules", RULES_VERSION)) != self._rules:
+            functions.follow_rules(has_now=rules >= 2)
+            self._rules = rules
         if not self.in_transaction:
             self.begin()
         self._control("SAVEPOINT command")
-        self._context, self._functions.time_ns, self.is_lent = context, context.time_ns, True
+        functions.time_ns, functions.used_time = context.time_ns, False
+        self._context, self._changed_schema, self.is_lent = context, False, True
         try:
             try:
                 result = function(self, *arguments)
@@ -106,8 +117,8 @@ class Writer(Connection):
                 self.take_back()
                 if fault is not None:  # The application may have caught it.
                     raise fault
-            if written.is_behind and self.failure is None:
-                self._catch_up()
+            if self._changed_schema and self.failure is None:
+                self._finish_schema()
         except BaseException:
             written.total, written.is_behind = 0, False
             self._control("ROLLBACK TO command")
@@ -140,9 +151,12 @@ class Writer(Connection):
                 raise refused("a savepoint while a statement writes", "fetch the rows of RETURNING first") from None
             self.fail(error, "")
 
-    def _catch_up(self) -> None:
+    def _finish_schema(self) -> None:
         try:
-            self.written.catch_up()
+            dropping.check_children(self)
+            timeless.guard(self)
+            if self.written.is_behind:
+                self.written.catch_up()
         except (sqlite3.Error, MemoryError) as error:
             self.fail(error, "")
 
@@ -176,6 +190,16 @@ class Writer(Connection):
         self.failure, self.is_lent = self.failure or storage_failure(error, self.path), False
         return self.failure
 
+    def _forget_rowid(self) -> bool:
+        if self._rules < 2:
+            return False
+        self.is_lent = False
+        try:
+            self.own(_FORGET_ROWID)
+        finally:
+            self.is_lent = True
+        return True
+
     def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
         if isinstance(error, sqlite3.OperationalError):
             # A statement that does not compile is a fault of this node's program or library, and may work on others.
@@ -186,29 +210,58 @@ class Writer(Connection):
     def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
         if verb == "EXPLAIN":
             raise refused("EXPLAIN in a command", "its result differs between nodes; use it in a query")
-        if verb == "DROP":
-            with self._unchecked():
-                self._children = {parent.lower(): child for parent, child in self.own(_PARENTS).fetchall()}
-        self._changes_schema, rewatches = True, False
+        is_timed = self._rules >= 2
+        if is_timed:
+            timeless.check_definition(sql)
+        self._changes_schema = self._changed_schema = True
+        self._functions.is_strict, rewatches = timeless.computes_only_stored(sql), False
         try:
-            rewatches = self._compares and verb == "ALTER" and self._unwatch_altered(sql)
-            run()
+            rewatches = verb == "ALTER" and self._unwatch_altered(sql)
+            if verb == "DROP":
+                self._drop(sql, run)
+            else:
+                run()
         finally:
-            self._changes_schema = False
-            if rewatches and self.in_transaction:
+            self._changes_schema = self._functions.is_strict = False
+            if self.in_transaction:
                 with self._unchecked():
-                    self.written.watch()
+                    if rewatches:
+                        self.written.watch()
+                    if is_timed:  # Under earlier rules this waits, because it can abort a running statement.
+                        timeless.guard(self)
         with self._unchecked():
             self._guard_rowids()
             if self._compares and verb in ("CREATE", "DROP"):
                 self.written.watch(created=True)
 
+    def _drop(self, sql: str, run: Callable[[], object]) -> None:
+        with self._unchecked():
+            self._children = dropping.children_of_tables(self)
+        # The authorizer refuses to drop a table that is still among these.
+        children = self._children.pop(self._table_of(sql) or "", None) if self._rules >= 2 else None
+        if children is None:
+            run()
+            return
+        with self._unchecked(), dropping.sparing(self, children):
+            self.is_lent = True
+            try:
+                run()
+            finally:
+                self.is_lent = False
+
     def _unwatch_altered(self, sql: str) -> bool:
+        """SQLite would not drop a column that a trigger uses."""
+        table, drops_column = self._table_of(sql), has_word(sql, "DROP")
+        with self._unchecked():
+            if drops_column:
+                timeless.unguard(self)
+            return self._compares and self.written.before_alter(table, drops_column=drops_column)
+
+    def _table_of(self, sql: str) -> str | None:
         self._altered = None
         self.compiles(sql)  # The authorizer is told which table it is.
         self.refusal = None
-        with self._unchecked():
-            return self.written.before_alter(self._altered, drops_column=has_word(sql, "DROP"))
+        return self._altered
 
     @contextmanager
     def _unchecked(self) -> Iterator[None]:
@@ -228,18 +281,20 @@ class Writer(Connection):
             for event in ("AFTER INSERT", "AFTER UPDATE", *["BEFORE INSERT"] * has_sequence):
                 self.own(
                     f"CREATE TEMP TRIGGER {OWN_PREFIX}_{next(self.numbers)} {event} ON {table} "
-                    f"WHEN new._rowid_ = {2**63 - 1} BEGIN SELECT RAISE(ABORT, 'a rowid must be below 2**63 - 1'); END"
+                    f"WHEN new._rowid_ = {NO_ROWID} BEGIN SELECT RAISE(ABORT, 'a rowid must be below 2**63 - 1'); END"
                 )
 
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:
         if action == sqlite3.SQLITE_DROP_TEMP_TRIGGER:  # A table's guards are dropped with it.
             return None
-        if action == sqlite3.SQLITE_ALTER_TABLE:
-            self._altered = detail
+        if action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_DROP_TABLE):
+            self._altered = detail or name
+        if action == sqlite3.SQLITE_FUNCTION and self._rules < 2 and detail in self.added:
+            return sqlite3.OperationalError(f"no such function: {detail}")
         if name.startswith(OWN_PREFIX) or detail.lower().startswith(OWN_PREFIX):
             return refused(f"a name that starts with {OWN_PREFIX}", "those tables are fencepost's own")
         if action == sqlite3.SQLITE_DROP_TABLE and name in self._children:
-            why = f"that could silently delete rows of {self._children[name]}, which refers to it"
+            why = f"that could silently delete rows of {self._children[name][-1]}, which refers to it"
             return refused(f"dropping {name}", f"{why}; to keep them, copy both tables, and drop that one first")
         if action == sqlite3.SQLITE_READ:
             is_local = name in _LOCAL_TABLES or (name, detail) == ("sqlite_master", "rootpage")

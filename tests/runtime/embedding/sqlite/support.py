@@ -11,6 +11,13 @@ SCHEMA = "CREATE TABLE t (k INTEGER PRIMARY KEY, v);"
 CONTEXT = ApplyContext(1, 1, 10**18)
 
 
+def under(rules):
+    """The context of an entry for which the log has admitted that version of the rules."""
+    context = ApplyContext(1, 1, CONTEXT.time_ns)
+    vars(context)["rules"] = rules
+    return context
+
+
 def execute(db, context, command):
     return command(db) if callable(command) else db.execute(command).fetchall()
 

@@ -12,7 +12,7 @@ from fencepost.base.errors import ProposalRejected, StorageFull
 from fencepost.runtime.embedding.sqlite.connection import CHECKED_CHARACTERS_MAX
 from fencepost.runtime.embedding.sqlite.writer import VARIABLES_MAX
 
-from .support import CONTEXT, SCHEMA, add, batch, column, execute, opened
+from .support import CONTEXT, SCHEMA, add, batch, column, execute, opened, script, under
 
 TABLES = f"""{SCHEMA}
 CREATE TABLE child (k REFERENCES t ON DELETE CASCADE);
@@ -101,10 +101,7 @@ REJECTED = [
     ("SELECT changes()", "RETURNING"),
     ("INSERT INTO defaults (b) VALUES (0)", "random"),
     ("INSERT INTO fires VALUES (0)", "randomblob"),
-    ("INSERT INTO defaults (a) VALUES (0)", "CURRENT_TIMESTAMP"),
-    ("INSERT INTO days VALUES ('now')", "CURRENT_TIMESTAMP"),
-    ("SELECT strftime('%s')", "CURRENT_TIMESTAMP"),
-    *[(bound("SELECT julianday(?)", now), "CURRENT_TIMESTAMP") for now in ("NOW", b"now", "now\0x", "subsec")],
+    ("INSERT INTO days VALUES ('now')", "in an index"),
     ("SELECT time('12:00', 'localtime')", "time zones"),
 ]
 
@@ -153,10 +150,45 @@ def test_virtual_tables_and_changes_of_the_schema_work(machine):
         ("INSERT INTO t VALUES (5, 0) ON CONFLICT (k) DO UPDATE SET v = 1", None),
         ("INSERT INTO named VALUES (1)", None),
         ("UPDATE t SET v = 2", None),
+        ("INSERT INTO t VALUES (7, 0) ON CONFLICT (k) DO UPDATE SET v = 1", 7),
+        ("INSERT INTO t VALUES (7, 0), (5, 0) ON CONFLICT (k) DO UPDATE SET v = 1", 7),
+        ("INSERT INTO t (v) VALUES (0) RETURNING v", 6),
+        ("INSERT INTO named VALUES (2) ON CONFLICT DO UPDATE SET k = k", None),
+        ("WITH n AS (SELECT 0) INSERT INTO t (v) SELECT * FROM n", 6),
+        ("WITH n AS (SELECT 0) REPLACE INTO t SELECT 5, * FROM n", 5),
+        ("WITH n AS (SELECT 0) INSERT INTO t (v) SELECT * FROM n WHERE 0", None),
+        ("WITH n AS (SELECT 0) UPDATE t SET v = 2", None),
     ],
 )
 def test_lastrowid_never_comes_from_an_earlier_statement(machine, sql, rowid):
     assert batch(machine, add(5), lambda db: db.execute(sql).lastrowid)[1] == rowid
+
+
+@pytest.mark.parametrize("rules", [0, 1])
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("INSERT INTO defaults (a) VALUES (0)", "pass CURRENT_TIMESTAMP"),
+        ("INSERT INTO days VALUES ('now')", "pass CURRENT_TIMESTAMP"),
+        ("SELECT strftime('%s')", "pass CURRENT_TIMESTAMP"),
+        *[(bound("SELECT julianday(?)", now), "pass CURRENT_TIMESTAMP") for now in ("NOW", b"now", "now\0x", "subsec")],
+        (script("DROP TABLE t; DROP TABLE child"), "rows of child"),
+    ],
+)
+def test_entry_under_earlier_rules_is_still_rejected(machine, rules, command, message):
+    with pytest.raises(ProposalRejected, match=message):
+        machine.apply(under(rules), command)
+
+
+def test_entry_under_earlier_rules_gains_no_rowid_and_no_function(machine):
+    def upsert(db):
+        return db.execute("INSERT INTO t (v) VALUES (0) ON CONFLICT (k) DO UPDATE SET v = 1").lastrowid
+
+    assert [machine.apply(under(rules), upsert) for rules in (2, 1, 2)] == [1, None, 3]
+    matches = "SELECT 'ab' REGEXP 'b$'"
+    assert machine.apply(under(2), matches) == [(1,)]
+    with pytest.raises(sqlite3.OperationalError, match="no such function"):
+        machine.apply(under(1), matches)
 
 
 def test_kept_cursor_or_connection_holds_nothing(machine):
