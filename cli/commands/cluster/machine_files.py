@@ -62,8 +62,8 @@ def import_(session: Session, file: Path, directory: Path | None, dry_run: bool,
     with ExitStack() as stack:
         new = None if directory is None or dry_run else stack.enter_context(NewDirectory(directory))
         found = Import(original, hook, (lambda size: new.work_folder()) if new else _elsewhere(stack))
-        body = {"file": str(file), "sha256": found.digest, "findings": _listed(session, found.findings)}
-        body |= {"schema": found.schema, "dry_run": dry_run, "directory": None, "next": []}
+        body: dict[str, Any] = {"file": str(file), "sha256": found.digest, "schema": found.schema}
+        body |= {"findings": _listed(session, found.findings), "dry_run": dry_run, "directory": None, "next": []}
         if refusal := _refusal(found, file, force=options["force"]):
             session.render.show_text("MachineImport", body, ())
             raise refusal

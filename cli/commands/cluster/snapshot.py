@@ -35,7 +35,7 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
 _CHECKED = {
     (True, False): "passes the integrity check",
     (True, True): "passes the integrity check, as far as it could be checked",
-    (False, True): "not checked",
+    (False, True): "not verified",
 }
 
 on_connect_option = click.option(
@@ -199,20 +199,20 @@ def inspect(session: Session, file: str, on_connect: str | None) -> None:
     machine, application = read_contents(verified_backup(disk, found), found.label.snapshot.last_index)
     commands = counts_of(machine)
     database = check_database(disk, found, hook) if application.summary else None
-    for note in database.notes if database else ():
+    for note in database.unchecked if database else ():
         session.render.warning(note)
     body = {
         **backup_json(found.path, found.label),
-        "verified": database is None or database.is_checked,
+        "verified": database is None or database.is_conclusive,
         "commands": commands,
         "state_machine": application.summary,
-        "database": database and {"checked": database.is_checked, "unchecked": database.notes},
+        "database": database and {"unchecked": database.unchecked},
     }
     columns: Columns = [
         *_COLUMNS,
         "verified",
         Column.fixed("state machine", application.summary and _APPLICATION.format(**application.summary)),
-        Column.fixed("database", database and _CHECKED[database.is_checked, bool(database.notes)]),
+        Column.fixed("database", database and _CHECKED[database.is_conclusive, bool(database.unchecked)]),
         *(Column.fixed(f"commands of {name}", _tally(counts)) for name, counts in commands.items()),
     ]
     session.render.show(

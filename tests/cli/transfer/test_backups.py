@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sqlite3
 import tarfile
+from contextlib import nullcontext
 
 import pytest
 
@@ -20,6 +21,7 @@ from .support import (
     SHOP,
     backup_of,
     cli,
+    cluster_of,
     database,
     dry_run,
     files_in,
@@ -59,12 +61,13 @@ def overwrite(path, offset: int, data: bytes) -> None:
     [
         lambda file: patch(file, b"tea", b"sea"),
         lambda file: patch(file, b"CREATE TABLE notes", b"CREATE TABLX notes"),
+        lambda file: patch(file, b"CREATE TABLE notes", b"CREATE TABL\xff notes"),
         lambda file: overwrite(file, 2 * 4096, bytes(4096)),
         lambda file: overwrite(file, 0, bytes(4096)),
         lambda file: overwrite(file, 0, b"X"),
         lambda file: file.write_bytes(file.read_bytes()[:-4096]),
     ],
-    ids=["index", "schema", "page", "first page", "header", "end"],
+    ids=["index", "schema", "schema not UTF-8", "page", "first page", "header", "end"],
 )
 def test_a_damaged_database_is_neither_verified_nor_exported(tmp_path, inspect, spoil):
     file = database(tmp_path / "a.db", f"PRAGMA journal_mode = WAL; {SHOP} {OWN}")
@@ -119,12 +122,26 @@ def stale(path, script: str):
     return path
 
 
-def test_other_keys_are_damage_only_if_this_sqlite_has_written_them(tmp_path, inspect):
+def test_other_keys_are_verified_only_if_another_sqlite_has_written_them(tmp_path, inspect):
     file = stale(tmp_path / "a.db", COMPUTED + OWN)
-    assert "index i cannot be checked: SQLite 3.31.1 has built it" in unchecked(inspect(file))
+    assert "index i does not match its rows: SQLite 3.31.1 has built it" in unchecked(inspect(file))
     major, minor, least = sqlite3.sqlite_version_info
     overwrite(file, 96, (major * 1_000_000 + minor * 1000 + least).to_bytes(4))
-    assert len(error_of(inspect(file))["tried"]) == DAMAGE_LISTED_MAX
+    result = inspect(file)
+    assert (result.exit_code, json.loads(result.stdout)["verified"]) == (0, False)
+    assert "or it is damaged" in result.stderr
+
+
+@pytest.mark.slow
+async def test_other_keys_are_damage_if_the_cluster_has_this_sqlite(tmp_path, monkeypatch):
+    async with cluster_of(COMPUTED, tmp_path) as cluster:
+        await cluster.nodes["n1"].propose("DELETE FROM t WHERE 0")
+        machine = cluster.machines["n1"]
+        with machine.snapshot() as chunks:
+            spoiled = b"".join(chunks).replace(b"upper(a)", b"lower(a)")
+        monkeypatch.setattr(machine, "snapshot", lambda: nullcontext([spoiled]))
+        await cluster.nodes["n1"].backup(saved := tmp_path / "saved")
+    assert len(error_of(run("snapshot", "inspect", str(saved), "-o", "json"))["tried"]) == DAMAGE_LISTED_MAX
 
 
 def test_an_import_and_an_export_rebuild_a_stale_index(tmp_path):

@@ -93,7 +93,7 @@ async def test_a_backup_of_an_imported_cluster_is_inspected_exported_and_restore
     found(file, tmp_path / "n1")
     async with cluster_of(schema := dry_run(file)["schema"], tmp_path) as cluster:
         await cluster.nodes["n1"].backup(saved)
-    assert json.loads(cli("snapshot", "inspect", saved, "-o", "json"))["database"] == {"checked": True, "unchecked": []}
+    assert json.loads(cli("snapshot", "inspect", saved, "-o", "json"))["database"] == {"unchecked": []}
     cli("machine", "export", tmp_path / "out.db", "--backup", "-", input=saved.read_bytes())
     assert contents(tmp_path / "out.db") == contents(file)
     cli("snapshot", "restore", saved, tmp_path / "again" / "n1")

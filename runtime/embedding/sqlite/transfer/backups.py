@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing
 from itertools import chain, islice
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from .....base.errors import NotFound, SnapshotExists, StorageError
 from .....base.fsync import fsync
@@ -35,23 +35,16 @@ IN_MEMORY_BYTES_MAX = 32 << 20
 _PAGE_BYTES = 4096
 
 
-class Checked(NamedTuple):
-    is_checked: bool
-    """False if there was no room for the check."""
-    notes: list[str]
-
-
-def _read_database(disk: Disk, file: BackupFile, use: Callable[[bytes, Iterator[bytes]], T]) -> T | None:
-    """Call ``use`` with the header and all chunks of the backup's database. None if it has no SqliteMachine."""
-
+def _read_database(disk: Disk, file: BackupFile, use: Callable[[bytes, Iterator[bytes], str], T]) -> T | None:
+    """Call ``use`` with the database's header, its chunks and the cluster's SQLite. None without a SqliteMachine."""
     cluster = ClusterMachine()
 
     def read(chunks: Iterator[bytes]) -> T | None:
         first, result = next(chunks, b""), None
         if first.startswith(SNAPSHOT_MAGIC) and (head := decode_head(first)).disk is not None:
             start, admitted = next(islice(chunks, head.id_chunks, None), b""), cluster.machine.admitted
-            if (admitted and admitted.library) or _looks_ours(start):
-                result = use(start[:HEADER_BYTES], chain((start,), chunks))
+            if (library := admitted.library if admitted else "") or _looks_ours(start):
+                result = use(start[:HEADER_BYTES], chain((start,), chunks), library)
         skip(chunks)
         return result
 
@@ -74,19 +67,19 @@ def _write(path: Path, chunks: Iterable[bytes]) -> Path:
     return path
 
 
-def _notes(file: BackupFile, found: Integrity) -> list[str]:
+def _undamaged(file: BackupFile, found: Integrity) -> Integrity:
     if found.damage:
         error = damaged(file.path, "its database fails SQLite's integrity check")
         error.tried = tuple(found.damage)
         raise error
-    return found.unchecked
+    return found
 
 
-def check_database(disk: Disk, file: BackupFile, on_connect: OnConnect | None) -> Checked | None:
+def check_database(disk: Disk, file: BackupFile, on_connect: OnConnect | None) -> Integrity | None:
     """None if the backup has no SqliteMachine. Raises :class:`SnapshotDamaged`."""
     size_bytes = file.label.snapshot.size_bytes
 
-    def check(header: bytes, chunks: Iterator[bytes]) -> Integrity | Checked:
+    def check(header: bytes, chunks: Iterator[bytes], library: str) -> Integrity:
         try:
             with working("checking the database", usual_folders()[0]), ExitStack() as stack:
                 if size_bytes <= IN_MEMORY_BYTES_MAX and hasattr(sqlite3.Connection, "deserialize"):
@@ -97,13 +90,13 @@ def check_database(disk: Disk, file: BackupFile, on_connect: OnConnect | None) -
                 else:
                     folder = stack.enter_context(work_folder([*usual_folders(), file.path.parent], size_bytes))
                     db = stack.enter_context(closing(PlainDatabase(_write(folder / "copy", chunks), on_connect)))
-                return check_integrity(db, header)
+                return check_integrity(db, header, library=library)
         except StorageError as error:
             why = "; ".join((error.message, *error.tried, error.next_step))
-            return Checked(False, [f"the database was not checked: {why}"])
+            return Integrity(unchecked=[f"the database was not checked: {why}"], is_conclusive=False)
 
     found = _read_database(disk, file, check)
-    return Checked(True, _notes(file, found)) if isinstance(found, Integrity) else found
+    return found and _undamaged(file, found)
 
 
 # -- exporting --------------------------------------------------------------------------------------
@@ -130,7 +123,7 @@ def check_target(target: Path, *, overwrite: bool) -> None:
 def extract(disk: Disk, file: BackupFile, folder: Path) -> Path:
     """Copy the machine's file into a folder. Raises :class:`NotFound` if the backup has none."""
     with working("copying the database", folder.parent):
-        copy = _read_database(disk, file, lambda header, chunks: _write(folder / "copy", chunks))
+        copy = _read_database(disk, file, lambda header, chunks, library: _write(folder / "copy", chunks))
     if copy is None:
         raise NotFound(
             "this state holds no database: its cluster has no SqliteMachine, or that has not had a command yet",
@@ -145,11 +138,11 @@ def export(copy: Path, file: BackupFile, target: Path, on_connect: OnConnect | N
     with working(f"writing {target}", target.parent):
         with closing(PlainDatabase(copy, on_connect)) as db:
             found = check_integrity(db, header_of(copy))
-        notes = _notes(file, found)
+        notes = _undamaged(file, found).unchecked
         with closing(PlainDatabase(copy, on_connect, writable=True)) as db:
             _strip(db)
             notes += db.merge_full_text()
-            _notes(file, Integrity(db.rebuild(found.stale)))
+            _undamaged(file, Integrity(db.rebuild(found.stale)))
             db.compact_into(draft, "NONE")
         with draft.open("rb+") as made:
             os.fchmod(made.fileno(), target.stat().st_mode & 0o777 if target.exists() else 0o640)

@@ -18,10 +18,10 @@ from .....raft.node.apply.plain_log import PlainLog
 from ....machines import state_machines
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import DiskHead, Position, write_head
-from ..database import CHUNK_BYTES
 from ..machine import OWN_TABLES
 from ..preparing import OnConnect
 from ..statements import OWN_PREFIX, fingerprint
+from ..sums import CHUNK_BYTES
 from .integrity import check_integrity
 from .original import Original, header_of
 from .plain import PlainDatabase

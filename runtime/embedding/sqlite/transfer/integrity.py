@@ -6,6 +6,7 @@ import re
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
 
 from ..failures import code_of
 from ..tables import quoted
@@ -20,6 +21,7 @@ _IMPRECISE = re.compile(r"index (.+) stores an imprecise floating-point value")
 _OUT_OF_STEP = re.compile(
     r"(malformed|unable to validate the) inverted index|fts5: (checksum mismatch|missing row|corruption in table)"
 )
+_UNKNOWN_SYNTAX = re.compile("schema.*(syntax error|unknown table option)")
 _EXPRESSION, _VIRTUAL_COLUMN = -2, 2
 
 
@@ -29,34 +31,45 @@ class Integrity:
     unchecked: list[str] = field(default_factory=list)
     """Sentences about what could not be checked, or is no damage."""
     stale: set[str] = field(default_factory=set)
-    """The indexes whose keys this SQLite, or this program, computes differently."""
+    """The indexes whose keys this SQLite computes differently."""
+    is_conclusive: bool = True
+    """False if most of the check could not run, or if what it found may be damage."""
 
 
-def check_integrity(db: PlainDatabase, header: bytes) -> Integrity:
-    """``header`` is the start of the file. Raises sqlite3.Error if the check itself fails."""
-    found = Integrity()
-    number = int.from_bytes(header[96:100])
-    writer = (number // 1_000_000, number // 1000 % 1000, number % 1000)
+def check_integrity(db: PlainDatabase, header: bytes, *, library: str | None = None) -> Integrity:
+    """``header`` is the start of the file, and ``library`` the SQLite that has built its indexes, if that is known.
+
+    The header only names the SQLite that last wrote it. Raises sqlite3.Error if the check itself fails.
+    """
     if not header.startswith(MAGIC):
         return Integrity(["it is not an SQLite database"])
+    found, own, number = Integrity(), sqlite3.sqlite_version, int.from_bytes(header[96:100])
+    writer = (number // 1_000_000, number // 1000 % 1000, number % 1000)
+    is_written_here = writer == sqlite3.sqlite_version_info
+    run = partial(_run, db, found, may_be_stale=not is_written_here or library != own)
     try:
         try:
-            db.stand_ins.retrying(lambda: _run(db, "integrity_check", found, writer))
+            db.stand_ins.retrying(partial(run, "integrity_check"))
         except sqlite3.Error as error:
             if not _is_about_meaning(error):
                 raise
             found.unchecked.append(f"the indexes were not compared with their tables: {error}")
-            db.stand_ins.retrying(lambda: _run(db, "quick_check", found, writer))
+            found.is_conclusive = False
+            db.stand_ins.retrying(partial(run, "quick_check"))
     except sqlite3.Error as error:
-        is_newer = writer > sqlite3.sqlite_version_info and re.search(
-            "schema.*(syntax error|unknown table)", str(error)
-        )
-        if is_newer or _is_about_meaning(error):
-            found.unchecked.append(f"SQLite {sqlite3.sqlite_version} cannot check the database: {error}")
-        elif code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+        if _is_about_meaning(error) or (writer > sqlite3.sqlite_version_info and _UNKNOWN_SYNTAX.search(str(error))):
+            found.unchecked.append(f"SQLite {own} cannot check the database: {error}")
+            found.is_conclusive = False
+        elif code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
             found.damage.append(str(error))
         else:
             raise
+    except UnicodeDecodeError:  # SQLite's message quotes the damaged schema.
+        found.damage.append("malformed database schema")
+    why = f"SQLite {'.'.join(map(str, writer))} has built it, and {own} computes other keys"
+    if is_written_here and found.stale:
+        why, found.is_conclusive = "another SQLite has built it, or it is damaged", False
+    found.unchecked += [f"index {index} does not match its rows: {why}" for index in sorted(found.stale)]
     found.unchecked = list(dict.fromkeys(found.unchecked))
     return found
 
@@ -68,7 +81,7 @@ def _is_about_meaning(error: sqlite3.Error) -> bool:
     return code_of(error) == sqlite3.SQLITE_ERROR or error.sqlite_errorcode == sqlite3.SQLITE_CORRUPT_VTAB
 
 
-def _run(db: PlainDatabase, pragma: str, found: Integrity, writer: tuple[int, int, int]) -> None:
+def _run(db: PlainDatabase, found: Integrity, pragma: str, *, may_be_stale: bool) -> None:
     computed, collated, generated = _computed_parts(db)
     unknown = set()
     # An index that cannot be checked gives a line for each row, so SQLite must not stop at some number of lines.
@@ -79,7 +92,7 @@ def _run(db: PlainDatabase, pragma: str, found: Integrity, writer: tuple[int, in
                 continue
             if index in collated or (index in computed and db.stand_ins.called):
                 unknown.add(f"index {index}")
-            elif index is not None and index in computed and writer != sqlite3.sqlite_version_info:
+            elif index is not None and index in computed and may_be_stale:
                 found.stale.add(index)
             elif imprecise := _IMPRECISE.match(line):
                 found.stale.add(imprecise[1])
@@ -97,11 +110,6 @@ def _run(db: PlainDatabase, pragma: str, found: Integrity, writer: tuple[int, in
     if unknown:
         needed = ", ".join(db.stand_ins.names) or "the SQLite that wrote the file"
         found.unchecked.append(f"{', '.join(sorted(unknown))} cannot be checked without {needed}")
-    for index in sorted(found.stale):
-        found.unchecked.append(
-            f"index {index} cannot be checked: SQLite {'.'.join(map(str, writer))} has built it, and "
-            f"{sqlite3.sqlite_version} computes other keys"
-        )
 
 
 def _computed_parts(db: PlainDatabase) -> tuple[set[str], set[str], set[str]]:
