@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shutil
 
 import pytest
 
@@ -14,6 +15,7 @@ from fencepost.runtime.embedding.verdicts import scans
 from ....waiting import eventually_async
 from ..damage import PAGE, contents, flip, zero
 from ..disk.support import pass_time, simulated
+from ..upgrades import cli
 from .support import Stores, add, stock
 
 pytestmark = pytest.mark.slow
@@ -110,6 +112,26 @@ async def test_a_leader_finds_its_flipped_bit_before_a_follower_gets_it():
         await fleet.copied("n1")
         await fleet.copied("n2")
         assert (await fleet.stocks(), fleet.copies) == (ITEMS | {"tea": 3}, {"n1": 1, "n2": 1})
+
+
+async def test_if_every_voter_is_damaged_the_health_check_fails_and_a_backup_helps():
+    async with Stores(apply, apply) as fleet:
+        await fleet.nodes["n1"].propose("fill")
+        await fleet.stocks()
+        await fleet.nodes["n1"].backup(backup := fleet.folder / "backup")
+        await fleet.stop(*fleet.names, hand_over=False)
+        for name in fleet.names:
+            zero_target(fleet, name)
+        await fleet.start()
+        await eventually_async(lambda: any(node.status.role == "leader" for node in fleet.nodes.values()))
+        assert ".state is damaged" in await cli(fleet, "check", "health", "--strict", exits=8)
+        await fleet.stop(*fleet.names, hand_over=False)
+        nodes = ",".join(f"{name}={fleet.settings_of(name).peer}" for name in fleet.names)
+        for name in fleet.names:
+            shutil.rmtree(fleet.folder / name)
+            await cli(fleet, "snapshot", "restore", backup, fleet.folder / name, "--node", name, "--nodes", nodes)
+        await fleet.start()
+        assert await fleet.stocks() == ITEMS
 
 
 async def leave_behind(fleet, name):
