@@ -126,7 +126,7 @@ def node_facts(
         retention=retention_text(retention.window_ns, retention.ended_max),
         timing=" with heartbeats of ".join(map(format_duration, (timing.election_timeout_ns, timing.heartbeat_ns))),
         has_machine=state_machine,
-        low_disk=f"{disk.free_bytes >> 20} MiB left on its disk{reserve}" if disk.low else "",
+        low_disk=disk.shortage or (f"{disk.free_bytes >> 20} MiB left on its disk{reserve}" if disk.low else ""),
         slow_disk=f"a sync of its log takes {disk.sync_ms:.0f} ms" if disk.slow else "",
         snapshot_error=encodable(snapshot_error, TEXT_LENGTH_MAX),
         stuck_queries=[encodable(each, TEXT_LENGTH_MAX) for each in dict.fromkeys(stuck_queries)],

@@ -73,7 +73,10 @@ class Tls(Struct, omit_defaults=True):
 
 
 class Disk(Struct):
-    """The log's disk. `sync_ms` is the typical time of the last few syncs, and is null for nodes before 0.4.0."""
+    """The log's disk. `sync_ms` is the typical time of the last few syncs, and is null for nodes before 0.4.0.
+
+    `shortage` says what room a machine on disk lacks for a copy of its state.
+    """
 
     free_bytes: int
     low: bool
@@ -83,6 +86,7 @@ class Disk(Struct):
     segments: int
     sync_ms: float | None = None
     slow: bool = False
+    shortage: str = ""
 
 
 class Outbox(Struct):

@@ -106,6 +106,8 @@ class WiredNode:
         older = loaded.recovered.older
         self._recover(ports, loaded)
         self._on_disk = staging.host if staging and isinstance(staging.host, DiskHost) else None
+        if self._on_disk and (inbox := self._on_disk.state.inbox):
+            self.log_store.space.state_space = inbox.space
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
@@ -436,6 +438,8 @@ class WiredNode:
         checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
         if self._on_disk and self._on_disk.reads.is_blocked:
             checks["queries"] = Check(False, "no query can begin, because too many run on without their callers")
+        if self._on_disk and (refusal := self._on_disk.intake.refusal):
+            checks["disk"] = Check(False, refusal)
         return checks | self.history.readiness() | self._configuration_checks()
 
     def disk_status(self) -> Disk:
@@ -443,9 +447,9 @@ class WiredNode:
         segments = log.segment - log.first_segment + 1
         times = self.log_store.sync_times
         sync_ms = round(times.typical_s * 1000, 3)
-        return Disk(
-            log.free_bytes, log.low, log.reserve_held, log.syncs, log.written_bytes, segments, sync_ms, times.slow
-        )
+        shortage = (self._on_disk and self._on_disk.intake.refusal) or self.log_store.space.shortage
+        counts = log.syncs, log.written_bytes, segments
+        return Disk(log.free_bytes, log.low or bool(shortage), log.reserve_held, *counts, sync_ms, times.slow, shortage)
 
     def _waits_for_handler(self) -> bool:
         """Whether a handler would keep the process alive after the node, which could then not record its result."""

@@ -59,6 +59,9 @@ class NodeWatch(LoopObserver):
             self._sent, self._repeat_at = report, now + REPEAT_NS
             for peer in self._heard_at if is_member else ():
                 self._network.send(peer, NodeReport(report))
+            if not is_member and facts.nodes[0].low_disk and self._loop.raft.leader:
+                # A new node learns that it is a member from its first snapshot, for which it may have no room.
+                self._network.send(self._loop.raft.leader, NodeReport(report))
 
     def reports(self) -> list[NodeFacts]:
         """This node's comes first."""

@@ -141,12 +141,16 @@ class Read(NamedTuple):
 
 
 class SnapshotTaken(NamedTuple):
-    """The snapshot requested by ``Actions.take_snapshot`` is durable."""
+    """The snapshot requested by ``Actions.take_snapshot`` is durable or, unless it is ``stored``, ready to be sent."""
 
     now: int
     snapshot: Snapshot
     whole: bool = True
     """See ``RaftState.snapshot_is_whole``."""
+    stored: bool = True
+    """Otherwise it is a copy, which is read from the live state for one follower, and replaces no entries."""
+    room_bytes: int | None = None
+    """See ``RaftState.room_bytes``."""
 
 
 class SnapshotNotTaken(NamedTuple):
@@ -211,6 +215,8 @@ class SnapshotReceived(NamedTuple):
 
     now: int
     snapshot: Snapshot
+    whole: bool = True
+    """Otherwise the files of a machine on disk were stored apart from it, so it cannot be sent on."""
 
 
 class SnapshotUnusable(NamedTuple):

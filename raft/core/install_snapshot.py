@@ -26,26 +26,38 @@ from .state import RaftState
 
 
 def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
-    """Start sending the newest snapshot, which covers all compacted entries."""
+    """Start sending a whole snapshot that covers all compacted entries."""
     snapshot = state.snapshot
     if snapshot is None or snapshot.last_index < state.log.previous_index:
         raise AssertionError(f"entries up to {state.log.previous_index} are gone, the newest snapshot is {snapshot}")
-    if state.snapshot_is_whole:
-        progress.become_snapshot(snapshot, state.now)
-        progress.log_kept_until = state.log_growth + max(state.options.catch_up_bytes, 2 * snapshot.size_bytes)
+    if whole := _begin_transfer(state, progress, max(state.log.previous_index, state.recovery_index)):
+        kept = max(state.options.catch_up_bytes, 2 * whole.size_bytes)
+        progress.log_kept_until = state.log_growth + (kept if state.room_bytes is None else min(kept, state.room_bytes))
         send_chunk(state, peer, progress)
     elif progress.heard and state.now - progress.contact_at < state.options.election_timeout:
         ask_for_whole_snapshot(state)  # The follower's answer to a heartbeat leads here again.
 
 
+def _begin_transfer(state: RaftState, progress: Progress, lowest_index: int) -> Snapshot | None:
+    """Choose a whole snapshot of ``lowest_index`` or later, if there is one: the newest stored one, or a copy."""
+    snapshot, offer = state.snapshot, state.offer
+    if snapshot is not None and state.snapshot_is_whole and snapshot.last_index >= lowest_index:
+        progress.become_snapshot(snapshot, state.now)
+        return snapshot
+    if offer is not None and offer.snapshot.last_index >= lowest_index:
+        state.offer = None
+        progress.become_snapshot(offer.snapshot, state.now, is_copy=True)
+        return offer.snapshot
+    return None
+
+
 def handle_snapshot_wanted(state: RaftState, source: str, message: SnapshotWanted) -> None:
     """Begin a transfer to a follower that has lost its state. The next tick sends the first chunk."""
-    progress, snapshot = state.progress.get(source), state.snapshot
+    progress = state.progress.get(source)
     if progress is None or message.term != state.current_term or progress.sending.snapshot is not None:
         return
-    if snapshot is not None and state.snapshot_is_whole and snapshot.last_index >= message.last_index:
-        progress.repair = Progress(0, state.now)
-        progress.repair.become_snapshot(snapshot, state.now)
+    if _begin_transfer(state, repair := Progress(0, state.now), message.last_index):
+        progress.repair = repair
     elif state.apply_reported >= message.last_index:
         ask_for_whole_snapshot(state)
 
@@ -179,7 +191,7 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
         pass
     elif state.log.matches(snapshot.last_index, snapshot.last_term):
         # The log already contains the snapshot's last entry, so keep the log (figure 5.3, step 6).
-        state.snapshot, state.snapshot_is_whole = snapshot, True
+        state.snapshot, state.snapshot_is_whole = snapshot, event.whole
         state.rebase_configurations(snapshot)
         if 0 < state.state_wanted_from <= snapshot.last_index <= state.apply_reported:
             state.out.restore, state.state_wanted_from = snapshot, 0
@@ -190,7 +202,7 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
             # Give up the election and install the snapshot anyway. It is now the newest on disk, and if this node kept
             # the older one, it might later try to send a snapshot that was deleted.
             state.become_follower(state.current_term, "", "received a snapshot")
-        state.snapshot, state.snapshot_is_whole, state.state_wanted_from = snapshot, True, 0
+        state.snapshot, state.snapshot_is_whole, state.state_wanted_from = snapshot, event.whole, 0
         state.reset_log(snapshot)
         state.commit_index = state.apply_reported = snapshot.last_index
         state.applied_bytes = state.labelled_bytes = 0

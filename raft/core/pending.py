@@ -44,6 +44,15 @@ class ForwardedRead:
 
 
 @dataclass(slots=True)
+class Offer:
+    """A copy of the whole state that is not stored. The next follower that asks for one gets it."""
+
+    snapshot: Snapshot
+    until: int
+    """The log is kept for it until this time, monotonic nanoseconds."""
+
+
+@dataclass(slots=True)
 class Incoming:
     """A snapshot on its way to this node."""
 

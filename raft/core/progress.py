@@ -47,6 +47,8 @@ class Progress:
     """The highest commit index that was sent to the follower."""
     snapshot: Snapshot | None = None
     """The snapshot being sent, in the SNAPSHOT state."""
+    is_copy: bool = False
+    """Whether that snapshot is read from the live state, and not from a file."""
     snapshot_offset: int = 0
     """How many bytes of that snapshot the follower has stored."""
     snapshot_furthest: int = 0
@@ -76,13 +78,13 @@ class Progress:
         self.next_index = self.match_index + 1
         self.probe_sent = False
 
-    def become_snapshot(self, snapshot: Snapshot, now: int) -> None:
+    def become_snapshot(self, snapshot: Snapshot, now: int, *, is_copy: bool = False) -> None:
         """Start sending this snapshot from its beginning. The entries after the snapshot are sent later."""
         self._leave()
         self.repair = None
         self.snapshot_moved_at = now
         self.state = ProgressState.SNAPSHOT
-        self.snapshot = snapshot
+        self.snapshot, self.is_copy = snapshot, is_copy
         self.next_index = snapshot.last_index + 1
 
     def snapshot_stored(self, offset: int, now: int) -> None:

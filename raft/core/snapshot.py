@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from .entry import Snapshot
 from .events import SnapshotTaken
+from .pending import Offer
 from .progress import Progress
 from .state import RaftState
 
@@ -17,13 +18,17 @@ LOAD_TIMEOUTS_MAX = 300
 
 def want_snapshot(state: RaftState, applied_before: int) -> None:
     """Request a snapshot if enough entries or bytes have been applied since the last one."""
-    options = state.options
     applied = state.apply_reported
     # Count only the entries in memory. The sizes of older entries, which are only on disk, were counted at startup.
     entries = state.log.slice(max(applied_before + 1, state.log.window_start), applied)
     size = state.sizes.add_entries(entries)
     state.applied_bytes += size
     state.log_growth += size + ENTRY_BYTES * len(entries)
+    _ask_if_due(state)
+
+
+def _ask_if_due(state: RaftState) -> None:
+    options, applied = state.options, state.apply_reported
     newest = 0 if state.snapshot is None else state.snapshot.last_index
     by_entries = options.snapshot_entries and applied - newest >= options.snapshot_entries
     by_bytes = options.snapshot_bytes and state.applied_bytes >= options.snapshot_bytes
@@ -61,11 +66,12 @@ VERIFIED_BYTES = 32 << 20
 
 
 def snapshots_in_transfer(state: RaftState) -> list[Snapshot]:
-    """The snapshots that followers are receiving, without the transfers that have stalled."""
+    """The stored snapshots that followers are receiving, without the transfers that have stalled."""
     return [
         each.snapshot
         for each in [progress.sending for progress in state.progress.values()]
         if each.snapshot is not None
+        and not each.is_copy
         and state.now - each.snapshot_moved_at
         < (CHUNK_TIMEOUTS_MAX + each.snapshot.size_bytes // VERIFIED_BYTES) * state.options.chunk_timeout
     ]
@@ -99,6 +105,13 @@ def label_at(state: RaftState, index: int) -> Snapshot:
 def snapshot_taken(state: RaftState, event: SnapshotTaken) -> None:
     snapshot = event.snapshot
     state.snapshot_wanted = False
+    if event.room_bytes is not None:
+        state.room_bytes = event.room_bytes
+    if not event.stored:
+        state.whole_wanted, state.offer = False, Offer(snapshot, state.now + state.options.election_timeout)
+        # A follower that keeps failing asks for one copy after another. The log must be compacted all the same.
+        _ask_if_due(state)
+        return
     if state.snapshot is not None and snapshot.last_index < state.snapshot.last_index:
         return  # A newer snapshot was received in the meantime.
     state.snapshot, state.snapshot_is_whole = snapshot, event.whole
@@ -142,9 +155,13 @@ def _keep_for_followers(state: RaftState, index: int) -> int:
 
     Otherwise the follower would need another snapshot as soon as it had loaded this one, and might never catch up.
     """
+    if state.offer is not None and state.now < state.offer.until:
+        index = min(index, state.offer.snapshot.last_index)
     for progress in state.progress.values():
         snapshot = progress.snapshot
-        timeouts = LOAD_TIMEOUTS_MAX if snapshot is None or has_sent_last_chunk(state, progress) else 1
+        # Snapshots go on while a copy is sent, and a short silence at any one of them would make it useless.
+        may_be_silent = snapshot is None or progress.is_copy or has_sent_last_chunk(state, progress)
+        timeouts = LOAD_TIMEOUTS_MAX if may_be_silent else 1
         alive = state.now - progress.contact_at < timeouts * state.options.election_timeout
         reached = progress.match_index if snapshot is None else snapshot.last_index
         if alive and state.log_growth < progress.log_kept_until and reached >= state.log.previous_index:

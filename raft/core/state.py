@@ -15,7 +15,7 @@ from .events import Actions, Persist, Role, RoleChange, Send
 from .log import OlderEntries, RaftLog
 from .messages import AppendEntries, Message
 from .options import Options
-from .pending import ForwardedRead, Incoming, PendingRead, Transfer
+from .pending import ForwardedRead, Incoming, Offer, PendingRead, Transfer
 from .progress import Progress
 from .quorum import quorum_value
 from .sizes import LogSizes
@@ -166,6 +166,9 @@ class RaftState:
         """Whether ``snapshot`` holds all state. Otherwise it relies on a machine's own files, and cannot be sent."""
         self.whole_wanted = False
         """Whether a follower waits for a whole snapshot."""
+        self.offer: Offer | None = None
+        self.room_bytes: int | None = None
+        """How far the disk lets the log grow while it is kept for a follower that gets a whole snapshot, if known."""
         self.whole_again_at = 0
         """The earliest time to retry a failed whole snapshot, monotonic nanoseconds."""
         self.state_wanted_from = 0
@@ -478,7 +481,7 @@ class RaftState:
         self.votes = {}
         self.progress = {}
         self.departing = {}
-        self.whole_wanted = False
+        self.whole_wanted, self.offer = False, None
         self.transfer = None
         self.lease_forfeited = False
         self.quorum_contact = self.lease_contact = 0

@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import TypeVar
 
 from ...base.errors import StorageCorrupt, StorageFormatUnknown
+from ..core.contents import CATALOG_HEAD_BYTES, catalog_bytes
 from ..core.entry import EntryKind
 
 T = TypeVar("T")
@@ -82,6 +83,73 @@ def skip(chunks: Iterator[bytes]) -> None:
     """The reader for chunks that are only verified."""
     for _ in chunks:
         pass
+
+
+class Rewriter:
+    """Changes one machine's chunks in a snapshot that arrives in pieces of any length, without its volumes.
+
+    ``rewrite`` returns what takes the place of a chunk, or None to leave it out. A format that this version does not
+    know passes unchanged, so that :func:`decode_snapshot` can report it.
+    """
+
+    def __init__(self, kind: int, rewrite: Callable[[bytes], bytes | None]) -> None:
+        self.is_intact = False
+        """Whether the snapshot has ended, and its tail matches what has arrived."""
+        self._buffer = bytearray()
+        self._output: list[bytes] = []
+        self._parser = self._parse(kind, rewrite)
+        self._needed = next(self._parser)
+
+    def feed(self, data: bytes) -> bytes:
+        """Return as much of the changed snapshot as follows from the bytes so far."""
+        self._buffer += data
+        while len(self._buffer) >= self._needed:
+            self._needed = next(self._parser)
+        output, self._output = self._output, []
+        return b"".join(output)
+
+    def _take(self, length: int) -> bytes:
+        taken = bytes(memoryview(self._buffer)[:length])
+        del self._buffer[:length]
+        return taken
+
+    def _parse(self, wanted: int, rewrite: Callable[[bytes], bytes | None]) -> Iterator[int]:
+        """Yields how many bytes the buffer must hold for the next step."""
+        buffer = self._buffer
+        yield CATALOG_HEAD_BYTES
+        size = catalog_bytes(bytes(buffer[:CATALOG_HEAD_BYTES]))
+        yield size + _HEAD.size
+        self._output.append(self._take(size))
+        magic, version, machines = _HEAD.unpack_from(buffer)
+        if is_unknown := (magic, version) != (_MAGIC, FORMAT_VERSION):
+            self.is_intact = True
+        else:
+            yield (size := _HEAD.size + machines * _KIND.size)
+            yield from self._parse_chunks(self._take(size), wanted, rewrite)
+        while True:
+            yield 1
+            self.is_intact = is_unknown
+            self._output.append(self._take(len(buffer)))
+
+    def _parse_chunks(self, head: bytes, wanted: int, rewrite: Callable[[bytes], bytes | None]) -> Iterator[int]:
+        arrived, kept = (hashlib.blake2b(head, digest_size=_DIGEST_BYTES) for _ in range(2))
+        arrived_count = kept_count = 0
+        self._output.append(head)
+        yield _CHUNK.size
+        while self._buffer[:1] == _CHUNK_TYPE:
+            arrived.update(frame := self._take(_CHUNK.size))
+            _, kind, length = _CHUNK.unpack(frame)
+            yield length
+            arrived.update(data := self._take(length))
+            arrived_count += 1
+            if (chunk := rewrite(data) if kind == wanted else data) is not None:
+                kept.update(piece := _CHUNK.pack(_CHUNK_TYPE, kind, len(chunk)) + chunk)
+                kept_count += 1
+                self._output.append(piece)
+            yield _CHUNK.size
+        yield _TAIL.size
+        self.is_intact = self._take(_TAIL.size) == _TAIL.pack(_TAIL_TYPE, arrived_count, arrived.digest())
+        self._output.append(_TAIL.pack(_TAIL_TYPE, kept_count, kept.digest()))
 
 
 def _read_head(source: _Source) -> list[int]:

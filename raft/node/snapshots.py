@@ -30,6 +30,7 @@ from ..core.messages import Message
 from ..ports import SnapshotStore
 from .apply.machines import Applier, PreparedState
 from .apply.staging import Captured, Phase
+from .copies import Copies, Copy
 from .handle import LoopHandle
 from .runner import BlockingRunner, Completion
 
@@ -74,6 +75,12 @@ class SnapshotKeeper:
         """Received snapshots that the core has not processed yet. After a stall there can be two."""
         self._reading: dict[_Part, ReadChunk] = {}
         """The latest request for each chunk that is being read."""
+        self._finishing = 0
+        """How many last chunks are being stored."""
+        self._unstored: Snapshot | None = None
+        """The last snapshot that had no room. Its sender repeats the first chunk, which is logged only once."""
+        self.copies: Copies | None = None
+        """The host of a machine on disk sets this."""
         self._closing = False
         self._again_at = 0
         self.failure: BaseException | None = None
@@ -88,18 +95,20 @@ class SnapshotKeeper:
         copies_state = whole or self._applier.staging is None or not self._applier.staging.keeps_files
         if copies_state and self._loop.now() < self._again_at:
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
+        elif whole and self.copies is not None:
+            self.copies.take(label)
         else:
-            self._applier.capture_then(whole, partial(self._captured, label))
+            self._applier.capture_then(whole, partial(self.write, label))
 
     def forget_failure(self) -> None:
         """Let the next snapshot be tried without a pause."""
         self.failure, self._again_at = None, 0
 
-    def _captured(self, label: Snapshot, captured: Captured | SnapshotFailed) -> None:
+    def write(self, label: Snapshot, captured: Captured | SnapshotFailed) -> None:
         if isinstance(captured, SnapshotFailed):
-            self._taken(label, Captured(()), None, captured)
+            self.taken(label, None, captured)
         else:
-            self._run(partial(self._write, label, captured.contents), partial(self._taken, label, captured))
+            self.run(partial(self._write, label, captured.contents), partial(self._written, label, captured))
 
     def _write(self, label: Snapshot, contents: Iterable[bytes]) -> Snapshot | None:
         newest = self._store.newest()
@@ -117,26 +126,40 @@ class SnapshotKeeper:
                 raise _Abandoned
             yield part
 
-    def _taken(
-        self, label: Snapshot, captured: Captured, snapshot: Snapshot | None, error: BaseException | None
-    ) -> None:
+    def _written(self, label: Snapshot, captured: Captured, made: Snapshot | None, error: BaseException | None) -> None:
         captured.release()
+        self.taken(label, made, error, whole=captured.whole)
+
+    def taken(
+        self,
+        label: Snapshot,
+        made: Snapshot | None,
+        error: BaseException | None,
+        *,
+        whole: bool = True,
+        stored: bool = True,
+    ) -> None:
+        """Tell the core how the snapshot that it asked for has ended."""
         self.failure = error
         if isinstance(error, StorageFull):
             _LOG.warning("snapshot not taken", last_index=label.last_index, error=str(error))
         elif isinstance(error, SnapshotFailed):
-            self.error, self._again_at = error.message, self._loop.now() + FAILED_PAUSE_NS
-            _LOG.error("snapshot_failed", code=error.code, next_step=error.next_step, exc_info=error)
+            self._machine_failed(error)
         elif error is not None:
             self._failed(error)
             return
-        if snapshot is None:
+        if made is None:
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
             return
-        if captured.whole or self._loop.now() >= self._again_at:
+        if whole or self._loop.now() >= self._again_at:
             self.error = ""
-        _LOG.info("snapshot_taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
-        self._loop.feed(SnapshotTaken(self._loop.now(), snapshot, captured.whole))
+        _LOG.info("snapshot_taken" if stored else "copy_ready", last_index=made.last_index, bytes=made.size_bytes)
+        room_bytes = None if self.copies is None else self.copies.room.log_bytes
+        self._loop.feed(SnapshotTaken(self._loop.now(), made, whole, stored, room_bytes))
+
+    def _machine_failed(self, error: SnapshotFailed) -> None:
+        self.error, self._again_at = error.message, self._loop.now() + FAILED_PAUSE_NS
+        _LOG.error("snapshot_failed", code=error.code, next_step=error.next_step, exc_info=error)
 
     def delete_before(self, index: int, done: Callable[[bool], None]) -> None:
         """See :meth:`SnapshotStore.delete_before`."""
@@ -147,7 +170,7 @@ class SnapshotKeeper:
             else:
                 done(bool(everything))
 
-        self._run(partial(self._store.delete_before, index), deleted)
+        self.run(partial(self._store.delete_before, index), deleted)
 
     # -- sending ----------------------------------------------------------------------------------
 
@@ -161,12 +184,17 @@ class SnapshotKeeper:
         begun = part in self._reading
         self._reading[part] = chunk
         if not begun:
-            work = partial(self._store.read, message.snapshot, message.offset, chunk.length)
-            self._run(work, partial(self._was_read, part))
+            copy = None if self.copies is None else self.copies.find(chunk.to, message.snapshot)
+            read = partial(self._store.read, message.snapshot) if copy is None else copy.read
+            self.run(partial(read, message.offset, chunk.length), partial(self._was_read, part, copy))
 
-    def _was_read(self, part: _Part, data: bytes | None, error: BaseException | None) -> None:
+    def _was_read(self, part: _Part, copy: Copy | None, data: bytes | None, error: BaseException | None) -> None:
         chunk = self._reading.pop(part)
-        if error is not None and not isinstance(error, NotFound):
+        if error is not None and copy is not None and self.copies is not None:
+            self.copies.drop(copy)
+        if isinstance(error, SnapshotFailed):
+            self._machine_failed(error)
+        if error is not None and not isinstance(error, NotFound | SnapshotFailed):
             self._failed(error)
         elif (not data and chunk.length) or self._applier.condition.phase is Phase.MISSING:
             # A node that has given way may have captured the snapshot from the same wrong state.
@@ -179,7 +207,13 @@ class SnapshotKeeper:
 
     def store(self, part: StoreChunk) -> None:
         """Store a received chunk, and decode the state after the last one."""
-        self._run(partial(self._receive, part), partial(self._received, part.snapshot))
+        is_installing = self._finishing or self._prepared or self._applier.condition.phase is Phase.LOADING
+        if self.copies is not None and is_installing and not part.offset:
+            # A machine on disk holds one received copy, which the next would replace. The leader repeats this chunk.
+            self._loop.feed(SnapshotUnusable(self._loop.now(), part.snapshot))
+        else:
+            self._finishing += part.last
+            self.run(partial(self._receive, part), partial(self._received, part))
 
     def _receive(self, part: StoreChunk) -> int | PreparedState | None:
         """Store a chunk, and return the number of bytes stored so far.
@@ -196,17 +230,20 @@ class SnapshotKeeper:
         with self._while_loading():
             return self._applier.prepare(self._until_closing(self._store.contents(snapshot)))
 
-    def _received(self, snapshot: Snapshot, result: Any, error: BaseException | None) -> None:
-        now = self._loop.now()
+    def _received(self, part: StoreChunk, result: Any, error: BaseException | None) -> None:
+        now, snapshot = self._loop.now(), part.snapshot
+        self._finishing -= part.last
         if isinstance(error, StorageFull):
-            _LOG.warning("snapshot not stored", last_index=snapshot.last_index, error=str(error))
+            if snapshot != self._unstored:
+                _LOG.warning("snapshot not stored", last_index=snapshot.last_index, error=str(error))
+            self._unstored = snapshot
             self._loop.feed(SnapshotUnusable(now, snapshot))
         elif error is not None:
             self._failed(error)
         elif isinstance(result, PreparedState):
             _LOG.info("snapshot_received", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
             self._prepared[snapshot] = result
-            self._loop.feed(SnapshotReceived(now, snapshot))
+            self._loop.feed(SnapshotReceived(now, snapshot, self.copies is None or self._store.newest() == snapshot))
         elif result is None:
             _LOG.warning("snapshot_damaged_in_transit", last_index=snapshot.last_index)
             self._loop.feed(SnapshotUnusable(now, snapshot))
@@ -219,13 +256,14 @@ class SnapshotKeeper:
         if prepared is None:
             raise AssertionError(f"asked to restore {snapshot}, which was not received")
         self._applier.adopt(prepared, snapshot.last_index)
+        self.error, self._again_at = "", 0  # The state that could not be captured is gone.
 
     def settled(self, snapshot: Snapshot) -> None:
         """Free the state that is no longer needed, after the core has adopted or ignored a received snapshot."""
         prepared = self._prepared.pop(snapshot, None)
         if prepared is not None:
             # ``prepared`` now holds the old state if the snapshot was adopted, and the received state otherwise.
-            self._run(prepared.discard, self._discarded)
+            self.run(prepared.discard, self._discarded)
 
     def _discarded(self, result: None, error: BaseException | None) -> None:
         if error is not None:
@@ -233,7 +271,7 @@ class SnapshotKeeper:
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _run(self, work: Callable[[], Any], done: Completion) -> None:
+    def run(self, work: Callable[[], Any], done: Completion) -> None:
         self._runner.run(work, self._loop.guarded(done))
 
     def _failed(self, error: BaseException) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from ...base.errors import StorageFull
 from ...base.logs import get_logger
@@ -21,13 +21,26 @@ MEASURE_EVERY_BYTES = 1 << 20
 """Free space is checked after this many log bytes, and when the log goes idle."""
 
 
+class StateSpace(NamedTuple):
+    """The files of a machine on disk, which may lie on another file system than the log."""
+
+    size_bytes: int
+    free_bytes: int
+
+
 class DiskSpace:
     """Used by the writer thread. Any thread may read the latest measurement."""
 
     def __init__(
         self, disk: Disk, directory: Path, reserve: Reserve, spare: Spare, *, low_bytes: int, spare_bytes: int
     ) -> None:
-        """Space is low below ``low_bytes``. ``spare_bytes`` is the size of a spare segment."""
+        """Space is low below ``low_bytes``. ``spare_bytes`` is the size of a spare segment.
+
+        Space is also low if a copy of a machine on disk would leave less than that beside the machine's files.
+        """
+        self.state_space: Callable[[], StateSpace] | None = None
+        self.shortage = ""
+        """What the machine's files lack, while the log's own space is not low."""
         self.free_bytes = 0
         """As of the last check."""
         self.low = False
@@ -57,13 +70,17 @@ class DiskSpace:
         self._written = 0
         try:
             self.free_bytes = free = self._disk.free_bytes(self._directory)
+            state = self.state_space() if self.state_space and self._low_bytes else None
         except OSError:
             # Keep writing even if the file system cannot report its free space.
             return
         # 25% hysteresis keeps a disk near the threshold from flooding the journal.
-        low = free < self._low_bytes * (5 if self.low else 4) // 4
-        if low != self.low:
-            self.low = low
+        limit = self._low_bytes * (5 if self.low else 4) // 4
+        low, self.shortage = free < limit, ""
+        if state is not None and not low and state.free_bytes < limit + state.size_bytes:
+            self.shortage = f"{state.free_bytes >> 20} MiB left beside its state of {state.size_bytes >> 20} MiB"
+        if (low or bool(self.shortage)) != self.low:
+            self.low = not self.low
             self._log_change(free)
         self._spare.allowed = not low and free >= 2 * self._spare_bytes
         if self._reserve.make(free):
@@ -77,6 +94,7 @@ class DiskSpace:
                 path=place,
                 free_bytes=free,
                 low_bytes=self._low_bytes,
+                **({"reason": self.shortage} if self.shortage else {}),
                 next_step="free space on this file system, or move the data directory to a larger one",
             )
         else:

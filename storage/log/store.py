@@ -253,6 +253,10 @@ class FileLogStore:
             self._thread.join()
         self._tail.close()
 
+    @property
+    def space(self) -> DiskSpace:
+        return self._tail.space
+
     def status(self) -> StoreStatus:
         tail, space = self._tail, self._tail.space
         return StoreStatus(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from typing import Protocol
 
 import google_crc32c
 
@@ -11,11 +12,29 @@ from .files import Draft
 from .volumes import VolumeFiles
 
 
+class Diversion(Protocol):
+    """Stores a part of an arriving snapshot elsewhere. Raises StorageError."""
+
+    def pass_on(self, data: bytes, left: int) -> bytes:
+        """Take the next bytes of the catalog or the body, and return what the snapshot's file gets for them.
+
+        ``left`` more bytes are to come after these.
+        """
+
+    def finish(self) -> bool:
+        """Everything has arrived. Make the diverted part durable, and return whether it is sound."""
+
+    def discard(self) -> None:
+        """Delete the diverted part, if possible."""
+
+
 class SnapshotReceiver:
     """Volumes go to their own files and the rest to ``draft``. Raises StorageError."""
 
-    def __init__(self, draft: Draft, volumes: VolumeFiles) -> None:
+    def __init__(self, draft: Draft, volumes: VolumeFiles, diversion: Diversion | None = None) -> None:
         self.draft = draft
+        self._diversion = diversion
+        self._checksum = 0
         self.offset = 0
         """The offset of the next byte needed. It jumps ahead over volumes that are already stored."""
         self._volumes = volumes
@@ -27,7 +46,18 @@ class SnapshotReceiver:
 
     @property
     def complete(self) -> bool:
-        return self._intact and self.offset == self.draft.size_bytes == self.draft.label.size_bytes
+        return self._intact and not self._awaited and self.offset == self.draft.label.size_bytes
+
+    def finish(self) -> bool:
+        """Whether all of the snapshot has arrived unharmed, so that the draft may be published."""
+        if not self.complete or self._checksum != self.draft.label.checksum:
+            return False
+        return self._diversion is None or self._diversion.finish()
+
+    def discard(self) -> None:
+        self.draft.discard()
+        if self._diversion is not None:
+            self._diversion.discard()
 
     def append(self, data: bytes) -> None:
         start = self.offset
@@ -42,7 +72,9 @@ class SnapshotReceiver:
                 self.offset += self._awaited.popleft().size
 
     def _own(self, data: bytes) -> None:
-        self.draft.append(data)
+        left = self.draft.label.size_bytes - self.offset - len(data)
+        self.draft.append(data if self._diversion is None else self._diversion.pass_on(data, left))
+        self._checksum = google_crc32c.extend(self._checksum, data)
         self.offset += len(data)
 
     def _catalog(self, data: bytes) -> None:

@@ -9,7 +9,7 @@ Older snapshots are kept only for transfers in progress and for operators.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -28,7 +28,7 @@ from ..log.recovery import Recovered
 from ..log.segments import clear_temporaries
 from ..statefiles import TEMPORARY
 from .files import Draft, Owner, SnapshotFile, parse_snapshot_name, read_header, read_part
-from .receiver import SnapshotReceiver
+from .receiver import Diversion, SnapshotReceiver
 from .volumes import VolumeFiles
 
 _log = get_logger("fencepost.storage")
@@ -67,6 +67,8 @@ class FileSnapshotStore:
         self._volumes = VolumeFiles(disk, folder, () if newest is None else newest.volumes)
         self._receiving: SnapshotReceiver | None = None
         self._failure: StorageError | None = None
+        self.admit: Callable[[int], Diversion | None] = lambda size: None
+        """Called before a snapshot is received, with the bytes that it will add. It may raise StorageFull."""
 
     @classmethod
     def open(cls, directory: DataDirectory, *, kept: int = KEPT) -> FileSnapshotStore:
@@ -152,7 +154,9 @@ class FileSnapshotStore:
         """See ``SnapshotStore.store_chunk``. If the disk is full, the partial snapshot is discarded."""
         if offset == 0:
             self._forget_receiving()
-            self._receiving = SnapshotReceiver(self._begin(RECEIVING, snapshot), self._volumes)
+            shared = sum(name.size for name in self._newest.volumes) if self._newest else 0
+            diversion = self.admit(max(snapshot.size_bytes - shared, 0))
+            self._receiving = SnapshotReceiver(self._begin(RECEIVING, snapshot), self._volumes, diversion)
         receiver = self._receiving
         if receiver is None or receiver.draft.label != snapshot:
             return 0
@@ -172,16 +176,20 @@ class FileSnapshotStore:
         receiver = self._receiving
         if receiver is None or receiver.draft.label != snapshot:
             return False
-        self._receiving, draft = None, receiver.draft
-        if not receiver.complete or draft.checksum != snapshot.checksum:
-            draft.discard()
-            return False
+        self._receiving = None
         try:
-            self._publish(draft)
+            with self._latching_failures():
+                is_sound = receiver.finish()
+            if is_sound:
+                # With a part diverted, the file has another size and checksum. The node knows it by the sender's.
+                published = self._publish(receiver.draft)
+                self._files[snapshot] = self._files[published]
         except StorageError:
-            draft.discard()
+            receiver.discard()
             raise
-        return True
+        if not is_sound:
+            receiver.discard()
+        return is_sound
 
     # -- internals ----------------------------------------------------------------------------------
 
@@ -268,7 +276,7 @@ class FileSnapshotStore:
     def _forget_receiving(self) -> None:
         receiver, self._receiving = self._receiving, None
         if receiver is not None:
-            receiver.draft.discard()
+            receiver.discard()
 
 
 # -- reading, for the store and for others ------------------------------------------------------------

@@ -37,7 +37,9 @@ class DurableBeforeSaid(Property):
                 self._check_acknowledged(node, to, term, index)
             case InstallSnapshot(snapshot=snapshot):
                 held = node.disk.snapshot
-                if held is None or held.last_index < snapshot.last_index:
+                # A copy of a machine on disk is not stored. Its last entry is durable in the sender's log instead.
+                is_in_log = node.node.driver and node.disk.term_at(snapshot.last_index) == snapshot.last_term
+                if not is_in_log and (held is None or held.last_index < snapshot.last_index):
                     raise self.broken(f"{node} sends {to} a snapshot of {snapshot.last_index}; its disk has {held}")
             case _:
                 pass

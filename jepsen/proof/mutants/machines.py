@@ -39,15 +39,15 @@ MUTANTS = (
     ),
     _mutant(
         "a snapshot is sent without the machine's files",
-        install_snapshot.send_snapshot,
-        "if state.snapshot_is_whole:",
-        "if True:",
+        install_snapshot._begin_transfer,
+        "and state.snapshot_is_whole and",
+        "and",
     ),
     _mutant(
         "a machine goes on from an outdated file",
         DiskState.adopt,
-        "if not whole:",
-        "if not whole:\n        return True",
+        "has_copy = self.inbox",
+        "if not whole:\n        return True\n    has_copy = self.inbox",
     ),
     _mutant(
         "a member that has lost its file does not ask for it",

@@ -81,6 +81,13 @@ def decode_head(chunk: bytes) -> Head:
         raise _unreadable(error) from error
 
 
+def without_files(chunk: bytes) -> bytes:
+    """The head of a whole snapshot of a machine on disk, changed to say that the application's chunks do not follow."""
+    head = decode_head(chunk)
+    head = head._replace(disk=head.disk and head.disk._replace(whole=False))
+    return chunk[:4] + msgspec.msgpack.encode(head[: _FIELDS_OF_FORMAT[chunk[3]]])
+
+
 def read_head(chunks: Iterator[bytes], program: Program, *, on_disk: bool) -> tuple[Head | None, Ids]:
     """Read up to the application's chunks. There is no head if the snapshot is from before the first command.
 

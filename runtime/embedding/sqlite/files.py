@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from ....base.errors import DirectoryLocked, StateMismatch, StorageCorrupt
@@ -71,17 +71,33 @@ def discard(draft: Path) -> None:
     _delete(draft, "", *_SIDE_FILES)
 
 
+class Draft:
+    """A new file that is being written."""
+
+    def __init__(self, path: Path) -> None:
+        self._file = os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o640), "wb")
+        self._unsynced = 0
+        _DISK.set_owner(self._file.fileno(), path)
+
+    def write(self, chunk: bytes) -> None:
+        self._unsynced += self._file.write(chunk)
+        if self._unsynced >= SYNC_EVERY_BYTES:
+            self.sync()
+
+    def sync(self) -> None:
+        self._file.flush()
+        fdatasync(self._file.fileno())
+        self._unsynced = 0
+
+    def close(self) -> None:
+        self._file.close()
+
+
 def write(draft: Path, chunks: Iterable[bytes]) -> None:
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o640), "wb") as file:
-        _DISK.set_owner(file.fileno(), draft)
-        unsynced = 0
+    with closing(Draft(draft)) as file:
         for chunk in chunks:
-            unsynced += file.write(chunk)
-            if unsynced >= SYNC_EVERY_BYTES:
-                fdatasync(file.fileno())
-                unsynced = 0
-        file.flush()
-        fdatasync(file.fileno())
+            file.write(chunk)
+        file.sync()
 
 
 def replace(path: Path, draft: Path) -> None:

@@ -19,6 +19,7 @@ from . import files
 from .connection import LOCK_WAIT_S, Connection
 from .database import Database
 from .failures import storage_errors
+from .inbox import FileInbox
 from .interrupting import interrupt
 from .rewriting import rewrite, rewritten_at
 from .space import blanked
@@ -249,6 +250,12 @@ class SqliteMachine(DiskStateMachine[C, R]):
             files.write(draft, chunks)
             self._prepare(draft, index, bookmark)
             self._replace(draft)
+
+    def _inbox_for_copies(self) -> FileInbox | None:
+        """A subclass with its own ``restore`` may have changed the chunks, and must get them."""
+        if getattr(self.restore, "__func__", None) is not SqliteMachine.restore:
+            return None
+        return FileInbox(self._path, prepare=self._prepare, bookmarks_in=self._inspect, replace=self._replace)
 
     def _prepare(self, draft: Path, index: int, bookmark: bytes) -> None:
         """Check a copy, and give it this node's bookmark. Any thread may call this. Raises :class:`CopyDamaged`."""

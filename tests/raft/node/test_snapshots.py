@@ -242,7 +242,7 @@ def test_any_exception_in_snapshot_work_stops_the_node(where: str) -> None:
         giving: dict[str, tuple[object, str]] = {
             "capture": (leader.applier, "capture"),
             "write": (leader.snapshot_store, "write"),
-            "taken": (leader.loop.snapshots, "_taken"),
+            "taken": (leader.loop.snapshots, "taken"),
             "read": (leader.snapshot_store, "read"),
         }
         taking: dict[str, tuple[object, str]] = {

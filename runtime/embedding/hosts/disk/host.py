@@ -15,6 +15,7 @@ from .....base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from .....outbox.health.facts import Rewrite
 from .....raft.core.entry import EntryKind, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
+from .....raft.node.copies import Copies
 from .....raft.node.runner import run_on
 from .....raft.node.snapshot_format import skip
 from .....storage.failures import is_full
@@ -23,7 +24,9 @@ from ...applying.dedupe import Ids
 from ...applying.snapshot_head import Head, Position, read_head
 from ..interface import Query, Site
 from .bookmarks import Home
+from .intake import Intake
 from .reads import DiskReads
+from .room import Room
 from .state import DiskState
 from .trimming import Trimmer
 from .upkeep import Upkeep
@@ -64,10 +67,14 @@ class DiskHost:
         loop, directory = site.loop, site.directory
         self._site, self._runner = site, site.make_runner("machine")
         self.reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"))
-        loop.observe(Trimmer(self.state, loop))
         if self.applier.program.library:
             self._upkeep = Upkeep(self.state, loop, self._run)
             loop.observe(self._upkeep)
+        assert loop.snapshots is not None
+        self._room = Room(site, self.state.inbox)
+        self.intake = Intake(self.state.inbox, self._room, self.state.bookmark_of, loop.now)
+        site.snapshots.admit, loop.snapshots.copies = self.intake.admit, Copies(loop.snapshots, loop, self._room)
+        loop.observe(Trimmer(self.state, loop, loop.snapshots))
         home = Home(directory.cluster_id, directory.incarnation, directory.node_id, directory.instance_id)
         self._run(partial(self.state.open, home, loop.raft.log.last_index, _position_in(self._adopted[0])))
 
@@ -82,9 +89,14 @@ class DiskHost:
     async def close(self) -> None:
         """Close the machine after its current job. That also happens if the caller stops waiting."""
         try:
-            await run_on(self._runner, self.state.close)
+            await run_on(self._runner, self._close)
         finally:
             self._runner.stop()
+
+    def _close(self) -> None:
+        if self.state.inbox is not None:
+            self.state.inbox.close()
+        self.state.close()
 
     # -- applying and reading -----------------------------------------------------------------------
 
@@ -98,7 +110,7 @@ class DiskHost:
         )
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
-        self._run(partial(self.state.apply_batch, job), done)
+        self._run(*self._room.paced(partial(self.state.apply_batch, job), done))
 
     def read(self, query: Query, staged_index: int) -> None:
         self.reads.ask(query)
@@ -108,8 +120,10 @@ class DiskHost:
     def capture(self, whole: bool, done: OnCaptured) -> None:
         def capture() -> Captured:
             head, copy, is_whole = self.state.capture(whole)
+            self._empty_inbox()
             if copy is None:
                 return Captured(head, is_whole)
+            self._room.watch(copy)
             return Captured(chain(head, copy), is_whole, partial(self._run, partial(self.state.release, copy)))
 
         self._run(capture, done)
@@ -141,10 +155,17 @@ class DiskHost:
 
     def _install(self, snapshot: Snapshot | None, prepared: _Prepared, is_wrong: bool) -> str:
         state = self.state
-        if snapshot is None or state.adopt(*prepared, partial(self._site.read_snapshot, snapshot), is_wrong):
+        has_state = snapshot is None or state.adopt(*prepared, partial(self._site.read_snapshot, snapshot), is_wrong)
+        self._empty_inbox()
+        if has_state:
             return ""
         how = "behind this node's snapshot" if state.stored.index else "missing"
         return f"the state of {state.name} is {how}"
+
+    def _empty_inbox(self) -> None:
+        """The files must be durable, or have just been opened."""
+        if self.state.inbox is not None:
+            self.state.inbox.discard_up_to(self.state.stored.index)
 
     def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
         last_index = self._site.loop.raft.log.last_index

@@ -57,6 +57,7 @@ class StateCopy(Iterator[bytes]):
     ) -> None:
         self._failed = failed
         self._reading = threading.Lock()
+        self._ending: SnapshotFailed | None = None
         try:
             with ExitStack() as stack:
                 self._chunks: Iterator[bytes] | None = iter(stack.enter_context(snapshot()))
@@ -64,10 +65,15 @@ class StateCopy(Iterator[bytes]):
         except Exception as error:
             raise failed(error) from error
 
+    @property
+    def is_open(self) -> bool:
+        return self._chunks is not None
+
     def __next__(self) -> bytes:
         with self._reading:
             if self._chunks is None:
-                raise SnapshotFailed("the state was replaced or closed while it was copied", next_step="retry")
+                replaced = "the state was replaced or closed while it was copied"
+                raise self._ending or SnapshotFailed(replaced, next_step="retry")
             try:
                 return own_bytes(next(self._chunks))
             except StopIteration:
@@ -75,9 +81,10 @@ class StateCopy(Iterator[bytes]):
             except Exception as error:
                 raise self._failed(error) from error
 
-    def close(self) -> None:
+    def close(self, reason: SnapshotFailed | None = None) -> None:
+        """A further read raises ``reason``."""
         with self._reading:
-            self._chunks = None
+            self._chunks, self._ending = None, self._ending or reason
             try:
                 self._open.close()
             except Exception:

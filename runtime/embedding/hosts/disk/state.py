@@ -30,6 +30,7 @@ from .bookmarks import (
     encode_bookmark,
     mismatch,
 )
+from .inbox import inbox_of
 from .sharing import SharedUse, StateCopy
 
 C = TypeVar("C")
@@ -55,6 +56,7 @@ class DiskState(Generic[C, R]):
         self.applier = applier
         self.name = applier.name
         self.interrupt_query, self.file_bytes = machine.interrupt_query, machine._file_bytes
+        self.inbox = inbox_of(machine)
         self.position = Position()
         """The last entry that has reached the machine, as far as this process has followed the log."""
         self.stored = Position()
@@ -135,28 +137,42 @@ class DiskState(Generic[C, R]):
             return not is_wrong
         self.applier.continue_from(head, ids)
         self.position, whole = head.disk[:2]
+        bookmark = self.bookmark_of(head)
+        has_copy = self.inbox is not None and self.inbox.holds(bookmark)
         if self.stored.index >= self.position.index and not is_wrong:
             self._check_entry(self.position)
+            if has_copy:  # The snapshot relies on that copy until the files are durable.
+                self._machine.sync()
             return True
-        if not whole:
-            return False
 
-        def install(chunks: Iterator[bytes]) -> None:
-            bookmark = encode_bookmark(Bookmark(self._home, self.position.index, self.position, head.version, {}))
-            with self._alone(), self.applier.naming("restore"):
-                own = self._until_closing(islice(chunks, 1 + head.id_chunks, None))
-                self._machine.restore(own, self.position.index, bookmark)
-                self.stored, self.is_open, self.damage = self.position, True, None
-                self._forget_bookmarks()
+        def restore(chunks: Iterator[bytes]) -> None:
+            own = self._until_closing(islice(chunks, 1 + head.id_chunks, None))
+            self._replace_files(partial(self._machine.restore, own, self.position.index, bookmark))
 
         try:
-            read(install)
+            if whole:
+                read(restore)
+            elif self.inbox is not None and has_copy:
+                self._replace_files(self.inbox.install)
+            else:
+                return False
         except NotFound:  # Newer snapshots have displaced this one.
             return False
         except (CopyDamaged, StateDamaged) as error:
             self.damage = error
             return False
         return True
+
+    def bookmark_of(self, head: Head) -> bytes:
+        """The bookmark that this node gives to the copy that follows ``head``. Any thread may call this."""
+        assert head.disk is not None
+        return encode_bookmark(Bookmark(self._home, head.disk.position.index, head.disk.position, head.version, {}))
+
+    def _replace_files(self, replace: Callable[[], None]) -> None:
+        with self._alone(), self.applier.naming("restore"):
+            replace()
+            self.stored, self.is_open, self.damage = self.position, True, None
+            self._forget_bookmarks()
 
     def _check_entry(self, entry: Position) -> None:
         if entry.index == self.stored.index and entry != self.stored:

@@ -33,7 +33,11 @@ async def test_a_new_member_gets_one_copy_which_no_node_keeps(writes):
         await asyncio.gather(deposit(first, writes), first.add_member("n2", await cluster.start_new("n2")))
         assert await cluster.nodes["n2"].read(int) == 5 + writes
         await pass_time(2)
-        assert [cluster.files["n1"].calls.count(each) for each in ("snapshot", "release")] == [1, 1]
+        assert [cluster.files["n1"].calls.count(each) for each in ("snapshot", "release")] == [
+            2,
+            2,
+        ]  # Measured, and sent.
+        assert cluster.files["n2"].calls.count("restore") == 1
         assert max(map(snapshot_bytes, cluster.nodes.values())) < 10_000
         assert cluster.files["n2"].synced[0] >= 5
 
