@@ -210,3 +210,14 @@ def test_a_backup_of_release_0_6_0_is_checked_and_exported(tmp_path):
     cli("machine", "export", out := tmp_path / "out.db", "--backup", saved)
     assert select(out, "SELECT count(*) FROM seats") > [(0,)]
     assert dry_run(out)["findings"] == []
+
+
+def test_an_interrupted_check_is_no_pass(tmp_path, inspect, monkeypatch):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    def set_progress_handler(db, handler, steps):
+        sqlite3.Connection.set_progress_handler(db, interrupt, 500)
+
+    monkeypatch.setattr(backups.PlainDatabase, "set_progress_handler", set_progress_handler)
+    assert inspect(database(tmp_path / "a.db", COMPUTED + OWN)).exit_code == 130
