@@ -21,7 +21,7 @@ from ..running import run
 
 SHOP = """
     PRAGMA application_id = 77; PRAGMA user_version = -3;
-    CREATE TABLE items (name TEXT UNIQUE, added DEFAULT (CURRENT_TIMESTAMP));
+    CREATE TABLE items (name TEXT UNIQUE, added DEFAULT (datetime('now')));
     CREATE TABLE notes (text);
     INSERT INTO items VALUES ('gone', 1), ('tea', 2), ('café', 3);
     INSERT INTO notes VALUES ('gone'), ('kept');

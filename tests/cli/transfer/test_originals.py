@@ -67,7 +67,7 @@ FIT = """
     CREATE TABLE changes (random DATETIME(6), "on conflict rollback" DEFAULT 'random()', c DEFAULT CURRENT_TIMESTAMP);
     CREATE UNIQUE INDEX days ON changes(date(random)) -- The text ends in this comment.
     ;
-    CREATE TRIGGER log AFTER DELETE ON changes BEGIN INSERT INTO changes(c) VALUES (strftime('%s', old.c)); END;
+    CREATE TRIGGER log AFTER DELETE ON changes BEGIN INSERT INTO changes(c) VALUES (strftime('%s', 'now')); END;
     CREATE VIEW v AS WITH a AS (SELECT 1), random(x) AS (SELECT 2) SELECT * FROM random;
     CREATE TABLE words_content (text); CREATE VIRTUAL TABLE words USING fts5(text, content = 'words_content');
     CREATE TABLE texts (text); CREATE VIRTUAL TABLE old USING fts4(content="texts");

@@ -14,6 +14,7 @@ from .....base.errors import ConfigurationError
 from ..failures import is_local
 from ..preparing import OnConnect, prepare
 from ..tables import quoted
+from ..temporary import TEMPORARY
 
 T = TypeVar("T")
 
@@ -105,11 +106,17 @@ class PlainDatabase(sqlite3.Connection):
 
     def rebuild(self, indexes: set[str]) -> list[str]:
         """Returns the failures. Keys that were distinct in another SQLite may be equal in this one."""
-        for index in sorted(indexes):
-            try:
+        if not indexes or self.path is None:
+            return []
+        self.execute("PRAGMA temp_store = FILE")  # The sort can be as large as the table.
+        TEMPORARY.claim(self, self.path.absolute().parent)
+        try:
+            for index in sorted(indexes):
                 self.execute(f"REINDEX {quoted(index)}")
-            except sqlite3.IntegrityError as error:
-                return [f"index {index}: {error}"]
+        except sqlite3.IntegrityError as error:
+            return [str(error)]
+        finally:
+            TEMPORARY.release(self)
         return []
 
     def compact_into(self, target: Path, auto_vacuum: str) -> None:
