@@ -8,6 +8,7 @@ import random
 import shutil
 import sys
 from asyncio.subprocess import PIPE
+from functools import partial
 from itertools import count
 
 import pytest
@@ -19,6 +20,7 @@ from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.config.cluster_files import client_address
 
 from ...end_to_end.support import fencepost
+from ...waiting import eventually_async
 from ..running import environment
 from . import music_shop
 from .support import contents
@@ -62,6 +64,10 @@ class Shops:
         return ran.document()
 
 
+def has_changed(path, mtime_ns: int) -> bool:
+    return not path.exists() or path.stat().st_mtime_ns != mtime_ns
+
+
 def on_a_plain_file(path, commands) -> list:
     engine, answers = create_engine(f"sqlite:///{path}"), []
     event.listen(engine, "connect", lambda db, _: db.executescript("PRAGMA foreign_keys = ON; PRAGMA synchronous = 0"))
@@ -91,11 +97,15 @@ async def test_the_export_equals_the_same_changes_on_a_plain_file(tmp_path, data
             assert not (await shops.cli("machine", "import", str(original), name, *options))["findings"]
             await shops.start(name)
         for turn in range(ROUNDS):
+            for name in shops.peers:  # Each node has caught up.
+                answers.append(await shops.ask(name, *request()))
             leader = (await shops.cli("status"))["leader"]["node"]
             victims = [[leader], [rng.choice(sorted(shops.peers))], [leader], list(shops.peers)][turn % 4]
-            # One command is in flight at the kill. It is retried under its id.
+            # The kill comes when the node writes to its file, with a command in flight. That is retried under its id.
+            wal = tmp_path / f"{victims[0]}.db-wal"
+            written = wal.stat().st_mtime_ns
             shops.send(victims[0], *(unanswered := request()))
-            await asyncio.sleep(rng.random() * 0.02)
+            await eventually_async(partial(has_changed, wal, written), interval_s=0)
             await shops.kill(*victims)
             await asyncio.gather(*map(shops.start, victims[1:]))
             answers.append(await shops.ask(rng.choice(sorted(shops.running)), *unanswered))

@@ -88,6 +88,7 @@ def test_everything_that_cannot_be_replicated_is_listed_at_once(tmp_path):
     assert not (tmp_path / "n1").exists()
 
 
+@pytest.mark.slow
 async def test_a_schema_that_only_looks_unfit_serves_with_and_without_its_rows(tmp_path):
     report = dry_run(file := database(tmp_path / "a.db", FIT))
     assert report["findings"] == []
@@ -109,6 +110,7 @@ def test_what_only_rejects_commands_can_be_forced(tmp_path):
     assert "rejects: table t: random()" in found(file, tmp_path / "n1", "--force")
 
 
+@pytest.mark.slow
 async def test_an_index_in_the_programs_order_needs_its_hook(tmp_path):
     script = (
         "CREATE TABLE t (a UNIQUE COLLATE backwards); CREATE INDEX i ON t (shout(a)); INSERT INTO t VALUES ('a'), ('b')"
