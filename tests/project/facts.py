@@ -80,6 +80,12 @@ KINDS: dict[str, tuple[str, str]] = {
     "MachineDismissal": ("`machine dismiss`", "abandoned, abandoned_count, failed_migration, split"),
     "MachineUpgrade": ("`machine upgrade`", "previous_version, version, reached, dry_run"),
     "MachineKeep": ("`machine keep`", "node, replaced, dry_run"),
+    "MachineImport": (
+        "`machine import`",
+        "file, sha256, schema, findings (severity `error`, `rejects` or `note`; where; what), dry_run, directory, "
+        "next; after an import, cluster_id, node, incarnation",
+    ),
+    "MachineExport": ("`machine export`", "file, cluster_id, incarnation, node, index, size_bytes, unchecked"),
     "MachineShrink": ("`machine shrink`", "members"),
     "Token": ("`token create`", "name, roles, token"),
     "TokenList": ("`token list`", "`tokens` (name, roles, created_ns, created_by), `revoked_certificates`"),
@@ -163,7 +169,7 @@ KINDS: dict[str, tuple[str, str]] = {
     ),
     "SnapshotInspect": (
         "`snapshot inspect`",
-        "the same, `verified`, and `commands`: how many by resource and state",
+        "the same, `verified`, `database` with what is `unchecked`, and `commands`: how many by resource and state",
     ),
     "SnapshotRestore": (
         "`snapshot restore`",
