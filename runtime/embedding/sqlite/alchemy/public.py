@@ -55,4 +55,6 @@ def schema_sql(metadata: MetaData) -> str:
 
 def _require_sqlalchemy() -> None:
     if find_spec("sqlalchemy") is None:
-        raise ConfigurationError("SQLAlchemy is not installed", next_step="pip install 'fencepost[sqlalchemy]'")
+        raise ConfigurationError(
+            "SQLAlchemy is not installed", next_step="pip install '/path/to/fencepost[sqlalchemy]'"
+        )

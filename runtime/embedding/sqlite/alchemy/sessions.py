@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from contextlib import closing
+from functools import partial
 from typing import Any, TypeVar
 
 import sqlalchemy
 from sqlalchemy import event
 from sqlalchemy.exc import StatementError
-from sqlalchemy.orm import Session, SessionTransaction, object_mapper
+from sqlalchemy.orm import Session, SessionTransaction, UOWTransaction, object_mapper
 from sqlalchemy.pool import NullPool
+from sqlalchemy.util.topological import sort_as_subsets
 
 from .....base.errors import FencepostError
 from ..connection import Connection
@@ -53,10 +54,13 @@ def _run(db: Connection, function: Callable[[Session], R]) -> R:
     driver = _offered.driver = Driver(db)
     with _ENGINE.connect() as connection:
         session = _WritingSession(connection, driver) if isinstance(db, Writer) else Session(connection)
-        with closing(session):
+        try:
             result = function(session)
             session.expire_on_commit = False  # The result may be one of its objects.
             session.commit()
+        finally:
+            driver.unread.clear()  # Nobody will read them, so a rollback need not.
+            session.close()
     driver.release()
     return result
 
@@ -99,9 +103,21 @@ def _let_go(session: _WritingSession, instance: object) -> None:
 
 
 @event.listens_for(_WritingSession, "before_flush")
-def _find_associations(session: _WritingSession, *unused: object) -> None:
+def _order_flush(session: _WritingSession, work: UOWTransaction, *unused: object) -> None:
+    vars(work)["execute"] = partial(_flush_in_order, work)
     mappers = {object_mapper(instance) for instance in (*session.new, *session.dirty)}
     session.driver.associations = {each.secondary for mapper in mappers for each in mapper.relationships}
+
+
+def _flush_in_order(work: Any) -> None:
+    """If a table refers to itself, SQLAlchemy runs the steps that are ready in the order of their addresses."""
+    steps = sorted(work._generate_actions(), key=lambda step: (step.sort_key, getattr(step, "isdelete", False)))
+    for ready in sort_as_subsets(work.dependencies, steps):
+        left = set(ready)
+        for step in ready:
+            if step in left:
+                left.remove(step)
+                step.execute_aggregate(work, left)  # This also runs and removes the steps of the same kind.
 
 
 @event.listens_for(_WritingSession, "after_flush")

@@ -13,7 +13,21 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from sqlalchemy import Column, ForeignKey, Index, Integer, MetaData, Table, exc, func, insert, inspect, select, text
+from sqlalchemy import (
+    Column,
+    ForeignKey,
+    Index,
+    Integer,
+    MetaData,
+    Table,
+    event,
+    exc,
+    func,
+    insert,
+    inspect,
+    select,
+    text,
+)
 from sqlalchemy.ext.automap import automap_base
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
@@ -49,6 +63,8 @@ tagged = Table("tagged", Base.metadata, Column("note", ForeignKey("notes.id")), 
 class Tag(Base):
     __tablename__ = "tags"
     id: Mapped[int] = mapped_column(primary_key=True)
+    parent_id: Mapped[int | None] = mapped_column(ForeignKey("tags.id"))
+    parent: Mapped[Tag] = relationship(remote_side=id)
 
 
 class Note(Base):
@@ -56,7 +72,7 @@ class Note(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     text: Mapped[str] = mapped_column(unique=True)
     made: Mapped[str] = mapped_column(server_default=func.now(), index=True)
-    tags: Mapped[list[Tag]] = relationship(secondary=tagged)
+    tags: Mapped[list[Tag]] = relationship(secondary=tagged, backref="notes")
 
 
 SCHEMA = schema_sql(Base.metadata)
@@ -171,6 +187,16 @@ def test_unread_rows_outlast_savepoints(machine):
     assert machine.apply(CONTEXT, command) == (["first", "a", "b"], [2, 3])
 
 
+def test_rejection_does_not_read_the_rows_that_are_left(machine):
+    @with_session
+    def command(session):
+        session.execute(text("SELECT abs(column1) FROM (VALUES (1), (2), (3), (-9223372036854775807 - 1))"))
+        raise ProposalRejected("enough")
+
+    with pytest.raises(ProposalRejected, match="enough"):
+        machine.apply(CONTEXT, command)
+
+
 def test_session_beside_an_unfinished_write_is_refused(machine):
     def command(db):
         unread = db.execute("INSERT INTO notes (text) VALUES ('a'), ('b') RETURNING id")
@@ -221,6 +247,24 @@ def test_rows_of_a_many_to_many_relationship_get_the_same_rowids_everywhere(mach
 
     batch(machine, command)
     assert column(machine, "SELECT note FROM tagged ORDER BY rowid") == list(range(2, 52))
+
+
+def test_flush_of_a_table_that_refers_to_itself_has_one_order(machine):
+    flushes = []  # They stay, so that the steps of the next one get other addresses.
+
+    @with_session
+    def command(session):
+        statements = []
+        event.listen(session, "after_flush", lambda session, work: flushes.append(work))
+        event.listen(session.connection(), "before_cursor_execute", lambda *given: statements.append(given[2]))
+        tags = [Tag(parent=Tag() if number % 2 else None) for number in range(6)]
+        session.add_all([*tags, *(Note(text=str(number), tags=tags[number:]) for number in range(6))])
+        session.flush()
+        rows = tuple(session.execute(text("SELECT * FROM tagged ORDER BY rowid")))
+        session.rollback()
+        return *statements, *rows
+
+    assert len({machine.apply(CONTEXT, command) for _ in range(30)}) == 1
 
 
 def test_indexes_are_created_in_one_order(machine):

@@ -90,6 +90,7 @@ DEFINITIONS = [
     "CREATE TABLE y (c, b); CREATE INDEX i ON y (date(c)); ALTER TABLE y RENAME c TO a; ALTER TABLE y RENAME TO x",
     "CREATE TABLE x (a, b); ALTER TABLE x ADD c AS (date(a)); ALTER TABLE x ADD d AS (date(b)); ALTER TABLE x DROP c",
     "CREATE TABLE x (a, b); CREATE INDEX i ON x (date(a)); DROP INDEX i",
+    "CREATE TABLE x (a CHECK (date(a) NOT NULL)); DROP TABLE x; CREATE TABLE x (a, b)",
     """CREATE TABLE x (a, b); CREATE TABLE y (c CHECK (date(c) NOT NULL)); CREATE VIEW v AS SELECT date('now') AS d;
         CREATE TRIGGER r AFTER INSERT ON x BEGIN INSERT INTO y SELECT d FROM v UNION ALL SELECT new.b; END""",
 ]
