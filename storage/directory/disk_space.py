@@ -19,6 +19,8 @@ _T = TypeVar("_T")
 DEFAULT_LOW_BYTES = 512 << 20
 MEASURE_EVERY_BYTES = 1 << 20
 """Free space is checked after this many log bytes, and when the log goes idle."""
+MEASURE_STATE_EVERY_WRITES = 64
+"""With a machine on disk, it is also checked after this many writes. A small command can add much to the state."""
 
 
 class StateSpace(NamedTuple):
@@ -58,7 +60,7 @@ class DiskSpace:
 
     def wrote(self, size: int) -> None:
         """Count ``size`` bytes written to the log. Raises StorageError, but not StorageFull."""
-        self._written += size
+        self._written += max(size, MEASURE_EVERY_BYTES // MEASURE_STATE_EVERY_WRITES) if self.state_space else size
         if self._written >= MEASURE_EVERY_BYTES:
             self.measure()
 

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost import FencepostError, SqliteMachine
 from fencepost.runtime.embedding.sqlite.inbox import FileInbox
-from fencepost.storage.directory.disk_space import StateSpace
+from fencepost.storage.directory.disk_space import MEASURE_STATE_EVERY_WRITES, StateSpace
 from fencepost.testing import Cluster
 
 from ....waiting import eventually_async
@@ -156,14 +156,18 @@ async def test_a_receiver_drops_a_copy_for_which_its_room_runs_out(*, monkeypatc
 @simulated
 async def test_space_is_low_once_a_copy_of_the_state_would_leave_too_little(*, monkeypatch):
     def findings():
-        server(cluster, "n1").log_store.space.measure()
         return [each.message for each in server(cluster, "n1").health.findings() if each.cause == "low-disk"]
+
+    async def write_a_little():
+        for _ in range(MEASURE_STATE_EVERY_WRITES):
+            await cluster.nodes["n1"].propose(0)
 
     real = FileInbox.space
     monkeypatch.setattr(FileInbox, "space", lambda inbox: real(inbox)._replace(free_bytes=(512 << 20) + SIZE))
     async with stores() as cluster:
-        await cluster.nodes["n1"].propose(1)
+        await write_a_little()
         assert not findings()
         await cluster.nodes["n1"].propose(SIZE)
         await cluster.restart()  # This empties the WAL.
+        await write_a_little()
         assert findings() == ["n1 has 514 MiB left beside its state of 2 MiB"]
