@@ -396,6 +396,8 @@ LIMITS = {
         ("runtime.embedding.hosts.disk.reads:STUCK_S", "Time that a query runs on without its caller", "A finding"),
         ("runtime.embedding.hosts.disk.reads:ORPHANS_MAX", "Such queries on one node", "No query begins; not ready"),
         ("runtime.closing:CAUSE_LENGTH_MAX", "Characters of a failure that the ports tell", "Cut"),
+        ("raft.node.copies:IDLE_NS", "Time that a copy waits for its receiver", "It starts over"),
+        ("runtime.embedding.hosts.disk.intake:MARGIN_BYTES", "Room that a received copy must leave", "It waits"),
         ("runtime.embedding.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
         (
             "runtime.embedding.verdicts.judge:PATIENCE_TIMEOUTS",
