@@ -60,6 +60,8 @@ async def test_a_copy_needs_no_room_in_either_data_directory_and_can_be_passed_o
             disk = server(cluster, name).directory.disk
             disk.capacity_bytes = disk.used_bytes + SIZE // 2
         await cluster.nodes["n1"].add_member("n2", address)
+        received = server(cluster, "n2").raft  # It has the sender's label, but its file lacks the database.
+        assert (received.snapshot.size_bytes > SIZE, received.snapshot_is_whole) == (True, False)
         await cluster.transfer_leadership("n2")
         await cluster.nodes["n2"].add_member("n3", await cluster.start_new("n3"))
         await cluster.restart()
