@@ -71,7 +71,7 @@ class DiskHost:
             self._upkeep = Upkeep(self.state, loop, self._run)
             loop.observe(self._upkeep)
         assert loop.snapshots is not None
-        self._room = Room(site, self.state.inbox)
+        self._room = Room(site, self.state.inbox, self.state.file_bytes)
         self.intake = Intake(self.state.inbox, self._room, self.state.bookmark_of, loop.now)
         site.snapshots.admit, loop.snapshots.copies = self.intake.admit, Copies(loop.snapshots, loop, self._room)
         loop.observe(Trimmer(self.state, loop, loop.snapshots))

@@ -1,14 +1,13 @@
 """Keeps a copy or a backup from filling the disks of the node that gives it.
 
 While a snapshot of the machine is open, its engine cannot reuse space. SQLite's WAL, for example, only grows, and the
-log is kept for the follower too. Together they may use a share of the room that was free when the snapshot was opened.
-Batches slow down as that share is used up. They get larger then, and write fewer pages for each command. If that does
-not suffice, the snapshot is closed.
+log is kept for the follower too. Together they may use a share of the free room. Batches slow down as that share is
+used up. They get larger then, and write fewer pages for each command. If that does not suffice, the snapshot is closed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
@@ -23,6 +22,8 @@ T = TypeVar("T")
 
 SHARE = 1 / 3
 """Of the free room. Emptying a WAL can take as much again, because the database grows before the WAL shrinks."""
+FLOOR_BYTES = 256 << 20
+"""If the size of a machine's files is not known, whatever is written may take all room but this, or else the share."""
 UNPACED_SHARE = 1 / 4
 """So much of that share is used before any batch waits."""
 LASTS_NS = 30 * SECOND
@@ -35,14 +36,15 @@ _UNKNOWN = 1 << 62
 class Room:
     """Used on the machine's thread, except where a method says otherwise."""
 
-    def __init__(self, site: Site, inbox: Inbox | None) -> None:
+    def __init__(self, site: Site, inbox: Inbox | None, file_bytes: Callable[[], Mapping[str, int]]) -> None:
         self.log_bytes = _UNKNOWN
         self._loop = site.loop
         self._directory = site.directory
         self._inbox = inbox
+        self._file_bytes = file_bytes
         self._copies: list[StateCopy] = []
         self._free_at_start: list[int] = []
-        self._began_at = self._pause_ns = 0
+        self._began_at = self._own_at_start = self._pause_ns = 0
         self._used = 0.0
         """The most that has been used of the share, from 0 to 1."""
 
@@ -60,6 +62,7 @@ class Room:
         self._copies = [each for each in self._copies if each.is_open]
         if not self._copies:
             self._free_at_start, self._began_at, self._used = self.free_bytes(), self._loop.now(), 0
+            self._own_at_start = self._own_bytes() or 0
         self._copies.append(copy)
         self.log_bytes = int(SHARE * self._free_at_start[0])
 
@@ -95,12 +98,25 @@ class Room:
 
         return measured, delayed
 
+    def _own_bytes(self) -> int | None:
+        """A count that rises with the machine's files and with the log. None if the machine does not tell its size."""
+        sizes = self._file_bytes()
+        return sum(sizes.values()) + self._loop.raft.log_growth if sizes else None
+
+    def _share_used(self, free_at_start: int, free: int, own_bytes: int | None) -> float:
+        lost = max(free_at_start - free, 0)
+        if own_bytes is None:
+            return lost / max(SHARE * free_at_start, free_at_start - FLOOR_BYTES, 1)
+        # What others write, such as the file of a backup, is not held by the snapshot. It only leaves less to share.
+        held = min(lost, max(own_bytes - self._own_at_start, 0))
+        return held / max(SHARE * (free + held), 1)
+
     def _pace(self) -> int:
         """How long to wait after this batch. Closes the snapshots if their share is used up."""
         self._copies = [each for each in self._copies if each.is_open]
         places = list(zip(self._free_at_start, self.free_bytes(), strict=True))
-        before = self._used
-        self._used = used = max(before, *(1 / SHARE * (1 - free / max(start, 1)) for start, free in places))
+        before, own_bytes = self._used, self._own_bytes()
+        self._used = used = max(before, *(self._share_used(*place, own_bytes) for place in places))
         if used >= 1:
             left = min(free for _, free in places)
             error = SnapshotFailed(

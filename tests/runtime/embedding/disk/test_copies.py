@@ -198,15 +198,16 @@ async def test_a_copy_is_given_up_before_it_fills_the_disk_and_is_tried_again():
         assert await bank.nodes["n2"].read(int, timeout_s=120) == await bank.nodes["n1"].read(int)
 
 
+@pytest.mark.parametrize(("free_mib", "batch_mib", "held_mib"), [(30, 2, 10), (1256, 100, 1000)])
 @simulated
-async def test_a_backup_is_given_up_before_it_fills_the_disk():
+async def test_a_backup_is_given_up_before_it_fills_the_disk(*, free_mib, batch_mib, held_mib):
     async with Bank() as bank:
-        bank.hold_space(free_bytes=30 << 20, batch_bytes=2 << 20)
+        bank.hold_space(free_bytes=free_mib << 20, batch_bytes=batch_mib << 20)
         server, captured = bank.server("n1"), asyncio.get_running_loop().create_future()
         server.applier.capture_then(True, captured.set_result)
         await captured
         await deposit(bank.nodes["n1"], 20)
-        assert bank.most_held <= 12 << 20
+        assert held_mib <= bank.most_held >> 20 <= held_mib + batch_mib
         with pytest.raises(SnapshotFailed, match="was given up"):
             list(captured.result().contents)
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+import asyncio
+from contextlib import contextmanager, nullcontext
 
 import pytest
 
-from fencepost import FencepostError, SqliteMachine
+from fencepost import EffectContext, FencepostError, Outbox, SnapshotFailed, SqliteMachine
 from fencepost.runtime.embedding.sqlite.inbox import FileInbox
 from fencepost.storage.directory.disk_space import MEASURE_STATE_EVERY_WRITES, StateSpace
 from fencepost.testing import Cluster
@@ -67,6 +68,37 @@ async def test_a_copy_needs_no_room_in_either_data_directory_and_can_be_passed_o
         await cluster.restart()
         assert [await node.read(total) for node in cluster.nodes.values()] == [SIZE] * 3
         assert not leftovers(cluster)
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_copy_brings_the_volumes_of_the_outbox_along():
+    outbox = Outbox()
+    outbox.handlers("mail", guarantee="keyed")
+
+    @outbox.effect(resource="mail")
+    async def send(context: EffectContext, number: int) -> None:
+        pass
+
+    def add_and_send(db, context, size: int) -> None:
+        add(db, context, size)
+        for number in range(100):
+            send.enqueue(context, number)
+
+    def make(path):
+        return SqliteMachine(path, schema="CREATE TABLE t (v)", apply=add_and_send)
+
+    async with Cluster(1, machine=make, outbox=outbox, retained_entries=1) as cluster:
+        while not server(cluster, "n1").machine.archive.volumes:
+            await cluster.nodes["n1"].propose(0)
+            await pass_time(1)
+        await fill(cluster)
+        await join(cluster)
+        await cluster.nodes["n2"].read(total)
+        assert not server(cluster, "n1").snapshots.copies._stores
+        await cluster.restart("n2")
+        assert await cluster.nodes["n2"].read(total) == SIZE
+        assert server(cluster, "n2").snapshot_store._newest.volumes
 
 
 @simulated
@@ -153,6 +185,25 @@ async def test_a_receiver_drops_a_copy_for_which_its_room_runs_out(*, monkeypatc
         assert not leftovers(cluster)
         monkeypatch.undo()
         assert await cluster.nodes["n2"].read(total) == SIZE
+
+
+@pytest.mark.parametrize("taken_by", ["the WAL", "another file"])
+@simulated
+async def test_only_the_room_that_an_open_snapshot_holds_counts_against_it(*, monkeypatch, taken_by):
+    def space(inbox):
+        return StateSpace(0, 10 * SIZE - other_bytes - (cluster.folder / "n1.state-wal").stat().st_size)
+
+    async with stores() as cluster:
+        other_bytes, captured = 0, asyncio.get_running_loop().create_future()
+        await fill(cluster)
+        monkeypatch.setattr(FileInbox, "space", space)
+        server(cluster, "n1").applier.capture_then(True, captured.set_result)
+        await captured
+        other_bytes, size = (0, SIZE) if taken_by == "the WAL" else (7 * SIZE, 1)
+        for _ in range(5):
+            await cluster.nodes["n1"].propose(size)
+        with pytest.raises(SnapshotFailed, match="was given up") if taken_by == "the WAL" else nullcontext():
+            assert sum(map(len, captured.result().contents)) > SIZE
 
 
 @simulated
