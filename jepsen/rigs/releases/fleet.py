@@ -90,16 +90,16 @@ class Fleet(Cluster[Any]):
         if not self.on_disk:
             return program.InMemory()
         machine = program.on_disk(path)
-        restore = machine.restore
+        replace = machine._replace
 
         def take_copy(*arguments: Any) -> None:
-            restore(*arguments)
+            replace(*arguments)
             self.history.copies[name] += 1
             self._copied_s[name] = asyncio.get_running_loop().time()
             self.note(f"{name} has taken a copy")
             self.examine(name)
 
-        machine.restore = take_copy
+        machine._replace = take_copy
         return machine
 
     def _make_outbox(self) -> Any:

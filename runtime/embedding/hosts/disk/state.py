@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from .....base.errors import NotFound, SnapshotFailed, StorageCorrupt
+from .....base.logs import get_logger
 from .....outbox.state.codec import Enqueued
 from .....raft.core.entry import Entry
 from .....raft.node.apply.plain_log import PlainLog
@@ -32,6 +33,8 @@ from .bookmarks import (
 )
 from .inbox import inbox_of
 from .sharing import SharedUse, StateCopy
+
+_LOG = get_logger("fencepost.embedding")
 
 C = TypeVar("C")
 R = TypeVar("R")
@@ -122,6 +125,7 @@ class DiskState(Generic[C, R]):
         if isinstance(error, StateDamaged) and self.damage is None:
             self.damage = error
             self._comparing._mark_damaged()
+            _LOG.error("state_damaged", reason=error.message, next_step=error.next_step)
 
     def _forget_bookmarks(self) -> None:
         self._replayed: dict[int, Executed] = {}

@@ -50,9 +50,10 @@ class Stores(Fleet):
         copies = self.copies
 
         class Counting(SqliteMachine):
-            def restore(self, *given):
-                copies[self._path.stem] += 1
-                super().restore(*given)
+            def _replace(self, draft):
+                super()._replace(draft)
+                if draft.name.endswith("-copy"):
+                    copies[self._path.stem] += 1
 
         return lambda path: Counting(path, schema=SCHEMA, apply=apply, **arguments)
 
