@@ -17,7 +17,10 @@ from fencepost.api.cluster import UpgradeCluster
 from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.cli.root import fencepost
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
+from fencepost.outbox.state.command_state import CommandState
 from fencepost.runtime.embedding.applying.endings import Deliveries
+from fencepost.runtime.sources.ending_rows import DIGEST_BYTES, Ending
+from fencepost.runtime.sources.kept_endings import KeptEndings
 from fencepost.testing import Cluster
 
 from ....waiting import eventually_async
@@ -189,3 +192,14 @@ async def test_a_timer_needs_a_machine_and_a_name():
     with pytest.raises(ConfigurationError, match="has a timer, and this node has no state machine"):
         async with Cluster(1, outbox=Seats().outbox):
             pass
+
+
+@simulated
+async def test_a_cancellation_that_a_source_has_kept_does_not_end_a_restored_timer():
+    """The restored machine has not made that cancellation, and still waits for its timer."""
+    async with (seats := Seats()).running(1):
+        await seats.propose(Hold("a", 600))
+        timer = await eventually_async(lambda: seats.state("n1").commands.get("a"))
+        kept = KeptEndings(seats.state("n1"), lambda name: 0)
+        kept.add([Ending("a", timer.digest[:DIGEST_BYTES], 1, timer.not_before_ns, 0, CommandState.CANCELLED)])
+        assert kept.own(timer) is None
