@@ -398,6 +398,12 @@ LIMITS = {
         ("runtime.closing:CAUSE_LENGTH_MAX", "Characters of a failure that the ports tell", "Cut"),
         ("raft.node.copies:IDLE_NS", "Time that a copy waits for its receiver", "It starts over"),
         ("runtime.embedding.hosts.disk.intake:MARGIN_BYTES", "Room that a received copy must leave", "It waits"),
+        (
+            "runtime.embedding.hosts.disk.upkeep:QUERIES_WAIT_S",
+            "Wait of a rewritten file for queries",
+            "It is discarded",
+        ),
+        ("runtime.embedding.sqlite.rewriting:SPARE_BYTES", "Room that a rewrite leaves free", "The old file stays"),
         ("runtime.embedding.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
         (
             "runtime.embedding.verdicts.judge:PATIENCE_TIMEOUTS",
