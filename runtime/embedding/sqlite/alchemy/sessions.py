@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
@@ -24,12 +24,13 @@ from .driver import Driver
 R = TypeVar("R")
 
 LIBRARY = f"SQLAlchemy {sqlalchemy.__version__}"
-_offered = threading.local()
+_OFFERED: ContextVar[Driver | None] = ContextVar("offered", default=None)
 
 
 def _connect() -> Any:
-    if (driver := vars(_offered).pop("driver", None)) is None:
+    if (driver := _OFFERED.get()) is None:
         raise refused("a second connection", "use session.connection()")
+    _OFFERED.set(None)
     return driver
 
 
@@ -51,7 +52,7 @@ def run(db: object, function: Callable[[Session], R]) -> R:
 
 
 def _run(db: Connection, function: Callable[[Session], R]) -> R:
-    driver = _offered.driver = Driver(db)
+    _OFFERED.set(driver := Driver(db))
     with _ENGINE.connect() as connection:
         session = _WritingSession(connection, driver) if isinstance(db, Writer) else Session(connection)
         try:
