@@ -111,15 +111,13 @@ def test_copies_and_views_keep_their_state_at_each_step(path):
 def test_no_copy_holds_a_deleted_row_although_rows_have_moved(path, page_bytes):
     schema, chance = "CREATE TABLE t (k TEXT UNIQUE, v)", random.Random(1)
     rows = [(f"<{chance.randrange(10**9):09}>", "x" * chance.randrange(300)) for _ in range(3000)]
-    kept = sorted(key for key, _ in rows[:1500])
-    keys = set(kept)
+    kept = sorted(key for key, _ in rows[::2])
     if page_bytes:
         make_old(path, schema, page_bytes=page_bytes)
     with opened(path, schema) as machine:
-        batch(machine, lambda db: db.executemany("INSERT INTO t VALUES (?, ?)", rows))
-        batch(machine, "UPDATE t SET v = v || v WHERE rowid % 3 = 0")
-        deleted = [row[:1] for row in chance.sample(rows, len(rows)) if row[0] not in keys]
-        batch(machine, lambda db: db.executemany("DELETE FROM t WHERE k = ?", deleted))
+        scattered = [(int(key[1:-1]), key, value) for key, value in rows]
+        batch(machine, lambda db: db.executemany("INSERT INTO t (rowid, k, v) VALUES (?, ?, ?)", scattered))
+        batch(machine, lambda db: db.executemany("DELETE FROM t WHERE k = ?", [row[:1] for row in rows[1::2]]))
         data = copy_of(machine)
     assert sorted({each.decode() for each in re.findall(rb"<\d{9}>", data)}) == kept
     assert sorted(checked_keys(data, path.with_name("copy"))) == kept
