@@ -36,5 +36,7 @@ MUTANTS = (
     _mutant("a command starts while its cancellation is in the queue", *_WAIT, "False"),
     _mutant("an ending is not deduplicated", ProposalApplier._deliver, "endings.get(name) == DELIVERED", "False"),
     _mutant("delivered endings are not in a snapshot", snapshot_head.write_head, "dict(ids.endings) or None", "None"),
-    _mutant("an ending is forgotten too early", endings.Deliveries._finished, "each.state in _NEVER_AGAIN", "True"),
+    _mutant(
+        "an ending is forgotten too early", endings.Deliveries._is_finished, "command.state in _NEVER_AGAIN", "True"
+    ),
 )

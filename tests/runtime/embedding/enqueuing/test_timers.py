@@ -163,6 +163,7 @@ async def test_a_restore_takes_timers_back_with_the_machine(on_disk, tmp_path):
         assert await seats.endings() == ["past", "due", "later"]
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_id_that_the_outbox_has_forgotten_names_a_new_timer():
     async with (seats := Seats()).running(1, retention_s=60):

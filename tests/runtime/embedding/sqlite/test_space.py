@@ -168,6 +168,7 @@ def test_an_old_file_loses_its_remains_and_then_shrinks_by_itself(path):
         assert path.stat().st_size < MIB
 
 
+@pytest.mark.slow
 def test_commands_have_the_same_outcomes_in_both_kinds_of_file(path):
     def reading(sql):
         def command(db):
