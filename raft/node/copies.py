@@ -135,6 +135,8 @@ class Copy:
             self._moved_at, self._offset = now, offset
         if offset + len(data) == self.label.size_bytes or now - self._moved_at >= IDLE_NS:
             self.release()
+        if len(data) == self.label.size_bytes and now - self._moved_at >= IDLE_NS:
+            self._latest = (-1, b"")  # A follower that refuses a copy of one chunk would be sent it for ever.
 
     def release(self) -> None:
         captured, self._captured, self._pass = self._captured, None, None

@@ -154,6 +154,9 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
         """
         return False
 
+    def _mark_damaged(self) -> None:
+        """Remember across restarts that the files are damaged. Any thread may call this."""
+
     def _file_bytes(self) -> dict[str, int]:
         """The size of each file, for the metrics."""
         return {}

@@ -423,7 +423,12 @@ LIMITS = {
         ("runtime.embedding.verdicts.repair:SOUND_NS", "Time without a difference that ends such a row", ""),
         ("runtime.embedding.verdicts.scans:SCAN_EVERY_NS", "Time between the starts of two scans", ""),
         ("runtime.embedding.verdicts.scans:SLICE_EVERY_NS", "Least time between two slices of a scan", ""),
-        ("runtime.embedding.sqlite.database:SCRUB_BYTES", "Pages that are verified with a slice", "The next slice"),
+        ("runtime.embedding.sqlite.inspector:SCRUB_BYTES", "Pages that are verified with a slice", "The next slice"),
+        (
+            "runtime.embedding.sqlite.inspector:CONFIRM_EVERY_S",
+            "Least time between two checks of a file that SQLite calls malformed",
+            "Only the statement fails",
+        ),
         ("runtime.embedding.sqlite.scan:SLICE_ROWS", "Rows in a slice", "The next slice"),
         ("runtime.embedding.sqlite.scan:SLICE_VALUES", "Values in a slice", "The next slice"),
         ("runtime.embedding.sqlite.scan:SLICE_BYTES", "Text and blobs in a slice", "A larger row is a slice by itself"),

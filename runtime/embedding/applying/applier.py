@@ -76,6 +76,10 @@ class CannotApply(Exception):
         self.is_clean, self.copy_helps = is_clean, copy_helps
 
 
+class BatchLost(Exception):
+    """A command has failed, and a machine that usually undoes it alone has lost the rest of its batch too."""
+
+
 class Orders(NamedTuple):
     """What the log says about the entries that are applied next."""
 
@@ -300,6 +304,7 @@ class ProposalApplier(Generic[C, R]):
             what = f"the migration to version {version} failed at entry {entry.index}"
             remedy = "correct the migration and start the node again"
             reason, is_clean = f"{what} ({_described(error)}); {remedy}", self.program.undoes and is_first
+            is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, _named(error), version=version, is_clean=is_clean) from error
 
     def _context(self, entry: Entry, version: int) -> ApplyContext:
@@ -351,6 +356,7 @@ class ProposalApplier(Generic[C, R]):
                 self.rejected += 1
                 return REJECTED, b"", short_text(error.message)
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
+            is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, _named(error), is_clean=is_clean) from error
         names = ""
         if self.enqueued:

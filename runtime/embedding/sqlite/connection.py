@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 from ....base.errors import StorageError
-from .failures import code_of, is_local, storage_failure
+from ..hosts.disk.bookmarks import StateDamaged
+from .failures import code_of, is_local, storage_failure, suspected
 from .preparing import OnConnect, prepare
 from .statements import OWN_PREFIX as OWN_PREFIX
 from .statements import OWN_TRANSACTIONS, checked_verb, hides_inserts, inserted_table, refused, split
@@ -230,8 +231,9 @@ class Connection(sqlite3.Connection):
     def _local_failure(self, error: Exception) -> Exception:
         if code_of(error) == sqlite3.SQLITE_READONLY:
             return refused("writing in a query", "propose a command instead")
-        self.failure = storage_failure(error, self.path)  # The query may catch it, and the node must know of damage.
-        return self.failure
+        failure = storage_failure(error, self.path)
+        self.failure = suspected(self.path, error) if isinstance(failure, StateDamaged) else failure
+        return self.failure  # The query may catch it, and the node must know.
 
     def _is_caused_by_value(self, error: Exception, sql: str) -> bool:
         return False

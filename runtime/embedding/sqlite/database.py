@@ -5,21 +5,19 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from ....base.errors import StorageError
+from ....base.errors import StorageCorrupt, StorageError
 from ....base.fsync import fdatasync
-from ..applying.builds import build_of_function
 from ..hosts.disk.bookmarks import StateDamaged
 from . import files
-from .checks import check_structure, rebuild_computed_indexes
 from .connection import LOCK_WAIT_S, Connection
 from .failures import damaged, in_use, storage_errors
+from .inspector import Inspector, Suspicions
 from .preparing import OnConnect
 from .scan import Scanner
 from .space import NEW_FILE, Space
@@ -34,17 +32,24 @@ TIDY_WAL_BYTES = 4 << 20
 """While the file shrinks, a WAL of this size is emptied, so that shrinking needs hardly any room."""
 TIDY_WAIT_S = 0.02
 """How long that waits for older views to end. It is tried again later."""
-SCRUB_BYTES = 8 << 20
-"""How much of the file is verified when it is opened, and with each slice of a scan."""
+CHECKED_COPIES = 5
+"""One in so many copies makes the node check the structure of its file. A receiver cannot say why it asks again."""
 
 
 class Database:
-    def __init__(self, path: Path, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        *,
+        compare: bool = False,
+        on_connect: OnConnect | None = None,
+        suspicions: Suspicions | None = None,
+    ) -> None:
         """Raises :class:`StateDamaged`. A file without checksums is first checked as a whole."""
         self._path, self._on_connect = path, on_connect
         self._idle: list[Connection] = []
         self._view_ended = threading.Event()
-        self._copies = 0
+        self._copies = self._finished_copies = 0
         self._wait_above = 0
         with ExitStack() as stack:
             # Closing any descriptor of a file drops all of the process's POSIX locks on it, and so SQLite's. This one
@@ -64,45 +69,19 @@ class Database:
             stack.callback(os.close, self._wal)
             [(page_bytes,)] = self.writer.own("PRAGMA page_size").fetchall()
             self._sums = PageSums(path, self._file, self._wal, page_bytes)
-            self._check()
+            self.inspector = Inspector(path, self._sums, on_connect, suspicions or Suspicions())
+            self.inspector.open(self.writer, self._checkpoint)
             stack.callback(self._last_checkpoint)
             self._opened = stack.pop_all()
-
-    def _check(self) -> None:
-        sums, mark = self._sums, files.mark_of(self._path)
-        is_trusted = sums.indexed_by is not None and not mark.exists()
-        self._checkpoint("PASSIVE")
-        if not is_trusted:
-            self._check_structure()
-        self._scrub_at = sums.scrub(0, SCRUB_BYTES if is_trusted else sys.maxsize)
-        mark.unlink(missing_ok=True)
-        hook = "" if self._on_connect is None else f" {build_of_function(self._on_connect)}"
-        if sums.indexed_by != (indexed_by := sqlite3.sqlite_version + hook):
-            if sums.indexed_by:  # After a crash in between, the keys are those of neither.
-                sums.store("")
-            rebuild_computed_indexes(self.writer)
-            self._checkpoint("TRUNCATE")
-            sums.store(indexed_by)
-
-    def _check_structure(self) -> None:
-        db = Connection(self._path, "ro", on_connect=self._on_connect)  # Others may have the pages in their caches.
-        try:
-            check_structure(db)
-        finally:
-            db.dispose()
-
-    def scrub(self, *, begins: bool) -> None:
-        """Verify the next part of the file. Once all are verified, nothing is done until another pass ``begins``."""
-        if begins or self._scrub_at:
-            if not self._sums.fit():
-                self._check_structure()
-            self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
 
     def _last_checkpoint(self) -> None:
         """SQLite would make it when the last connection closes, and the checksums would then be discarded."""
         with suppress(sqlite3.Error, StorageError, OSError):
             sqlite3.Connection.rollback(self.writer)
-            self._checkpoint("PASSIVE")
+            try:
+                self._checkpoint("PASSIVE")
+            except StateDamaged:
+                files.mark_damaged(self._path)
 
     def close(self) -> None:
         with self._opened:
@@ -141,8 +120,8 @@ class Database:
                 self._idle.append(db)
             if not self._view_ended.is_set():
                 self._view_ended.set()
-        if isinstance(failure, StateDamaged):  # The query may have caught it.
-            raise failure
+            if isinstance(failure, StorageCorrupt):  # The query may have caught it.
+                self.inspector.suspect()
 
     # -- checkpoints --------------------------------------------------------------------------------
 
@@ -198,8 +177,7 @@ class Database:
     def _checkpoint(self, mode: str, wait_s: float = 0, through: Connection | None = None) -> list[int]:
         """Returns whether it was held up, the frames in the WAL, and how many of them the main file has."""
         own = (through or self.writer).own
-        if not self._sums.fit():  # Another program has made a checkpoint, or the file is damaged.
-            self._check_structure()
+        self.inspector.before_checkpoint()
         own(f"PRAGMA busy_timeout = {wait_s * 1000:.0f}").fetchall()
         try:
             # The frames must stay until the checksums have been taken from them.
@@ -258,3 +236,6 @@ class Database:
             if len(chunk) != length:
                 raise damaged(self._path, "it is shorter than its header says")
             yield chunk
+        self._finished_copies += 1
+        if self._finished_copies % CHECKED_COPIES == 0:
+            self.inspector.check_structure()

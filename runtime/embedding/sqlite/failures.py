@@ -32,8 +32,13 @@ def is_local(error: BaseException) -> bool:
 
 
 def damaged(path: Path, what: object) -> StateDamaged:
-    remedy = f"restore a backup, unless another voter has the state. If you edited the file, delete {path}-sums"
+    remedy = f"restore a backup, unless another voter has the state. If you changed the file, delete {path}-sums"
     return StateDamaged(f"{path} is damaged: {what}", next_step=remedy)
+
+
+def suspected(path: Path, error: object) -> StorageCorrupt:
+    remedy = "the node checks its file; if it stays ready, an index is stale, such as a full-text index: rebuild it"
+    return StorageCorrupt(f"SQLite cannot read {path}: {error}", next_step=remedy)
 
 
 def in_use(path: Path) -> StorageError:

@@ -102,9 +102,11 @@ def write(draft: Path, chunks: Iterable[bytes]) -> None:
 
 def replace(path: Path, draft: Path) -> None:
     """SQLite would apply an old WAL to the new file, so the WAL must be durably gone before the rename."""
-    _delete(path, *_SIDE_FILES)
+    # Without its checksums, a damaged file could pass the next start. With the mark, they fit no other file.
+    _delete(path, *(each for each in _SIDE_FILES if each != "-sums" or not mark_of(path).exists()))
     sync_directory(path.parent)
     draft.replace(path)
+    sums_of(path).unlink(missing_ok=True)
     sync_directory(path.parent)
     with suppress(FileNotFoundError):
         sums_of(draft).replace(sums_of(path))
@@ -118,6 +120,12 @@ def sums_of(path: Path) -> Path:
 def mark_of(path: Path) -> Path:
     """An empty file that says that damage was found. Only a check of the whole database, or a copy, removes it."""
     return Path(f"{path}-damaged")
+
+
+def mark_damaged(path: Path) -> None:
+    with suppress(OSError):
+        overwrite_or_delete(mark_of(path), b"")
+        sync_directory(path.parent)
 
 
 def overwrite_or_delete(path: Path, data: bytes) -> None:

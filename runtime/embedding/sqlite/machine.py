@@ -11,7 +11,8 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from pathlib import Path
 from typing import TypeVar
 
-from ....base.errors import ConfigurationError, ProposalRejected, StorageCorrupt, StorageError
+from ....base.errors import ConfigurationError, ProposalRejected, StateMismatch, StorageCorrupt, StorageError
+from ..applying.applier import BatchLost
 from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
 from ..hosts.disk.upkeep import FileFacts, NotRewritten
 from ..protocols import ApplyContext, DiskStateMachine
@@ -20,6 +21,7 @@ from .connection import LOCK_WAIT_S, Connection
 from .database import Database
 from .failures import storage_errors
 from .inbox import FileInbox
+from .inspector import Suspicions
 from .interrupting import interrupt
 from .rewriting import rewrite, rewritten_at
 from .space import blanked
@@ -88,7 +90,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         self._digest = digest
         self._compares = compare
         self._on_connect = on_connect
-        self._opened = ExitStack()
+        self._opened, self._suspicions = ExitStack(), Suspicions()
         self._kept_from, self._is_open = 0, False
         self.machine_version = len(self._steps)
         _check_function("apply", apply, "db", "context", "command")
@@ -123,7 +125,9 @@ class SqliteMachine(DiskStateMachine[C, R]):
         stack.callback(self._close_database)
 
     def _open_database(self) -> None:
-        self._database = Database(self._path, compare=self._compares, on_connect=self._on_connect)
+        self._database = Database(
+            self._path, compare=self._compares, on_connect=self._on_connect, suspicions=self._suspicions
+        )
         self._kept_from, self._is_open = 0, True
         files.sync_directory(self._path.parent)
 
@@ -175,10 +179,23 @@ class SqliteMachine(DiskStateMachine[C, R]):
             return self._database.writer.lend(context, self._annotated_apply, context, command)
         except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError) as error:
             raise ProposalRejected(str(error)) from error
+        except StateDamaged as error:
+            raise self._unless_damaged() from error
 
     def migrate(self, context: ApplyContext) -> None:
         """Run the migration to ``context.version`` in the current batch. The node calls this."""
-        self._take_step(self._database.writer, context)
+        try:
+            self._take_step(self._database.writer, context)
+        except StateDamaged as error:
+            raise self._unless_damaged() from error
+
+    def _unless_damaged(self) -> BatchLost:
+        """Raise :class:`StateDamaged` if a check confirms what SQLite has said. Otherwise only the entry has failed."""
+        with storage_errors("checking", self._path):
+            self._database.inspector.suspect()
+            while self._database.inspector.follow_suspicion():
+                pass
+        return BatchLost("SQLite calls the database malformed; rebuild the full-text or other index that is stale")
 
     def _take_step(self, db: Writer, context: ApplyContext) -> None:
         step = self._steps[context.version - 1]
@@ -199,13 +216,11 @@ class SqliteMachine(DiskStateMachine[C, R]):
         if writer.failure is not None:
             raise writer.failure
         with storage_errors("scanning", self._path):
-            self._database.scrub(begins=not table and not after)
+            self._database.inspector.scrub(begins=not table and not after)
             return self._database.scanner.scan(table, after)
 
     def _mark_damaged(self) -> None:
-        with suppress(OSError):
-            files.overwrite_or_delete(files.mark_of(self._path), b"")
-            files.sync_directory(self._path.parent)
+        files.mark_damaged(self._path)
 
     def commit(self, index: int, bookmark: bytes, keep_from: int) -> None:
         with storage_errors("writing", self._path):
@@ -265,7 +280,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 with closing(Database(draft, on_connect=self._on_connect)) as database:
                     _commit(database.writer, index, bookmark, delete_below=2**63 - 1)
                     database.empty_wal()
-        except StorageCorrupt as error:
+        except (StorageCorrupt, StateMismatch) as error:
             what = error.message.removeprefix(f"{draft} is damaged: ")
             raise CopyDamaged(f"the copy for {self} is damaged: {what}", next_step="restore another backup") from error
 
@@ -277,14 +292,18 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 self._lock(self._opened)
             elif not files.mark_of(self._path).exists():
                 sqlite3.Connection.rollback(self._database.writer)
-                self._database.empty_wal()
+                try:
+                    self._database.empty_wal()
+                except StateDamaged:
+                    self._mark_damaged()
             self._close_database()
             files.replace(self._path, draft)
+            self._suspicions = Suspicions()
             self._open_database()
 
     def _tidy(self, *, erases: bool) -> bool:
         with storage_errors("shrinking", self._path):
-            return self._database.tidy(erases=erases)
+            return self._database.inspector.follow_suspicion() or self._database.tidy(erases=erases)
 
     def _file(self) -> FileFacts:
         with storage_errors("reading", self._path):

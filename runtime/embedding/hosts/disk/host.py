@@ -72,7 +72,7 @@ class DiskHost:
             loop.observe(self._upkeep)
         assert loop.snapshots is not None
         self._room = Room(site, self.state.inbox, self.state.file_bytes)
-        self.intake = Intake(self.state.inbox, self._room, self.state.bookmark_of, loop.now)
+        self.intake = Intake(self.state, self._room, loop.now)
         site.snapshots.admit, loop.snapshots.copies = self.intake.admit, Copies(loop.snapshots, loop, self._room)
         loop.observe(Trimmer(self.state, loop, loop.snapshots))
         home = Home(directory.cluster_id, directory.incarnation, directory.node_id, directory.instance_id)

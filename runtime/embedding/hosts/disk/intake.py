@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from .....base.errors import StorageCorrupt, StorageFormatUnknown, StorageFull
-from .....base.logs import get_logger
 from .....base.units import SECOND
 from .....raft.core.entry import EntryKind
 from .....raft.node.snapshot_format import Rewriter
@@ -22,8 +22,7 @@ from ...applying.envelope import SNAPSHOT_MAGIC
 from ...applying.snapshot_head import Head, decode_head, without_files
 from .inbox import Inbox
 from .room import Room
-
-_LOG = get_logger("fencepost.embedding")
+from .state import DiskState
 
 MARGIN_BYTES = 64 << 20
 """A copy must leave this much room for the log and for the writes that follow it, or its own size if that is less."""
@@ -34,12 +33,9 @@ REFUSAL_NS = 10 * SECOND
 class Intake:
     """Used on the snapshots' thread. Any thread may read ``refusal``."""
 
-    def __init__(
-        self, inbox: Inbox | None, room: Room, bookmark_of: Callable[[Head], bytes], now: Callable[[], int]
-    ) -> None:
-        self._inbox = inbox
+    def __init__(self, state: DiskState[Any, Any], room: Room, now: Callable[[], int]) -> None:
+        self._state, self._inbox = state, state.inbox
         self._room = room
-        self._bookmark_of = bookmark_of
         self._now = now
         self._refused = ("", 0)
 
@@ -58,7 +54,7 @@ class Intake:
         self._refused = ("", 0)
         if self._inbox is None:
             return None
-        return _Arrival(self._inbox, self._bookmark_of, lambda left: self._require(left + margin // 2))
+        return _Arrival(self._inbox, self._state, lambda left: self._require(left + margin // 2))
 
     def _require(self, needed: int) -> None:
         if (free := self._room.free_bytes()[self._inbox is not None]) < needed:
@@ -70,9 +66,9 @@ class Intake:
 class _Arrival:
     """The ``Diversion`` of one snapshot."""
 
-    def __init__(self, inbox: Inbox, bookmark_of: Callable[[Head], bytes], require: Callable[[int], None]) -> None:
+    def __init__(self, inbox: Inbox, state: DiskState[Any, Any], require: Callable[[int], None]) -> None:
         self._inbox = inbox
-        self._bookmark_of = bookmark_of
+        self._state = state
         self._require = require
         self._rewriter = Rewriter(int(EntryKind.EMBEDDED), self._rewrite)
         self._chunks = 0
@@ -100,9 +96,9 @@ class _Arrival:
     def finish(self) -> bool:
         if (head := self._head) is not None and head.disk is not None and self._rewriter.is_intact:
             try:
-                self._inbox.seal(head.disk.position.index, self._bookmark_of(head))
+                self._inbox.seal(head.disk.position.index, self._state.bookmark_of(head))
             except StorageCorrupt as error:
-                _LOG.error("copy_refused", reason=error.message)
+                self._state.refuse_copy(error)
                 return False
         return self._rewriter.is_intact
 

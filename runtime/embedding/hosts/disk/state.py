@@ -124,7 +124,7 @@ class DiskState(Generic[C, R]):
         """Any thread may call this with any error of the machine."""
         if isinstance(error, StateDamaged) and self.damage is None:
             self.damage = error
-            self._comparing._mark_damaged()
+            self._machine._mark_damaged()
             _LOG.error("state_damaged", reason=error.message, next_step=error.next_step)
 
     def _forget_bookmarks(self) -> None:
@@ -163,9 +163,14 @@ class DiskState(Generic[C, R]):
         except NotFound:  # Newer snapshots have displaced this one.
             return False
         except (CopyDamaged, StateDamaged) as error:
-            self.damage = error
+            self.refuse_copy(error)
             return False
         return True
+
+    def refuse_copy(self, error: StorageCorrupt) -> None:
+        """On any thread. The node needed that copy, so it lacks its state until it has a sound one, and says why."""
+        _LOG.error("copy_refused", reason=error.message)
+        self.damage = error
 
     def bookmark_of(self, head: Head) -> bytes:
         """The bookmark that this node gives to the copy that follows ``head``. Any thread may call this."""

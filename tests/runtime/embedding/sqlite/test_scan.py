@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import ApplyContext
 from fencepost.base.errors import StorageCorrupt
-from fencepost.runtime.embedding.sqlite import database, scan
+from fencepost.runtime.embedding.sqlite import inspector, scan
 from fencepost.runtime.embedding.sqlite.scan import KEY_BYTES_MAX, SLICE_BYTES, SLICE_ROWS, SLICE_VALUES
 
 from .support import (
@@ -194,7 +194,7 @@ def test_pass_goes_on_after_its_table_is_gone(machine, again):
 
 
 def test_damage_is_reported(tmp_path, monkeypatch):
-    monkeypatch.setattr(database, "SCRUB_BYTES", 0)  # The checksums would find it first.
+    monkeypatch.setattr(inspector, "SCRUB_BYTES", 0)  # The checksums would find it first.
     path = tmp_path / "db"
     with opened(path, SCHEMA) as machine:
         batch(machine, *(add(key, 1000) for key in range(20)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import signal
 import sqlite3
 from contextlib import ExitStack, closing, suppress
 from itertools import count
@@ -13,7 +14,7 @@ import pytest
 from fencepost import ConfigurationError
 from fencepost.base.errors import StorageCorrupt
 from fencepost.runtime.embedding.hosts.disk.bookmarks import CopyDamaged, StateDamaged
-from fencepost.runtime.embedding.sqlite import database, files
+from fencepost.runtime.embedding.sqlite import database, files, inspector, space
 
 from ..damage import PAGE, contents, flip, zero
 from .support import CONTEXT, SCHEMA, add, column, make, numbers, opened, slices
@@ -57,7 +58,7 @@ def test_a_copy_or_a_scan_finds_a_flipped_bit_in_any_page(path, read):
 
 
 def test_a_scan_goes_through_a_large_file_once_in_each_pass(path, monkeypatch):
-    monkeypatch.setattr(database, "SCRUB_BYTES", 4 * PAGE)
+    monkeypatch.setattr(inspector, "SCRUB_BYTES", 4 * PAGE)
     monkeypatch.setattr("fencepost.runtime.embedding.sqlite.sums.CHUNK_BYTES", PAGE)
     flip(path, path.stat().st_size - 1)
     with reopened(path) as machine, pytest.raises(StateDamaged, match="checksum"):
@@ -65,7 +66,7 @@ def test_a_scan_goes_through_a_large_file_once_in_each_pass(path, monkeypatch):
 
 
 def test_damage_is_remembered_until_the_whole_file_passes(path, monkeypatch):
-    monkeypatch.setattr(database, "SCRUB_BYTES", 0)
+    monkeypatch.setattr(inspector, "SCRUB_BYTES", 0)
     flip(path, offset := contents(path).rindex(b"row-30-"))
     with reopened(path) as machine:
         machine._mark_damaged()
@@ -120,6 +121,116 @@ def test_a_view_fails_even_if_its_query_catches_the_damage(path):
         zero(path, contents(path).index(b"row-30-"))
         with pytest.raises(StateDamaged), machine.view() as db, pytest.raises(StorageCorrupt):
             db.execute("SELECT count(*) FROM t NOT INDEXED UNION ALL SELECT count(v) FROM t WHERE v > ''").fetchall()
+
+
+def crashed(path):
+    """The files that a kill would leave now."""
+    for suffix in ("", "-wal", "-sums", "-damaged"):
+        if Path(f"{path}{suffix}").exists():
+            Path(f"{path}.crash{suffix}").write_bytes(contents(f"{path}{suffix}"))
+    return Path(f"{path}.crash")
+
+
+def from_outside(path, sql):
+    with closing(sqlite3.connect(path, timeout=0)) as db:
+        db.execute(sql).fetchall()
+
+
+def test_damage_is_remembered_although_an_operator_has_looked_at_the_file(path):
+    with reopened(path) as machine:
+        commit(machine, add(1000))
+        flip(path, contents(path).index(b"row-30-") + 10)
+        machine._mark_damaged()
+        left = crashed(path)
+    from_outside(left, "PRAGMA quick_check")
+    with pytest.raises(StateDamaged, match="found earlier"), reopened(left):
+        pass
+
+
+def test_damage_is_remembered_if_its_repair_is_cut_short(path, monkeypatch):
+    with reopened(path) as machine:
+        copy = copy_of(machine)
+        flip(path, contents(path).index(b"row-30-") + 10)
+        machine._mark_damaged()
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+            patch.setattr(Path, "replace", lambda *names: signal.raise_signal(signal.SIGINT))
+            machine.restore([copy], 1, b"")
+    with pytest.raises(StateDamaged), reopened(path):
+        pass
+
+
+@pytest.mark.parametrize("ends_by", ["copy", "close"])
+def test_a_write_to_a_damaged_page_does_not_give_it_a_checksum(tmp_path, ends_by):
+    with opened(path := tmp_path / "db") as machine:
+        commit(machine, FILL)
+    with opened(path) as machine:
+        flip(path, contents(path).index(b"row-30-") + 10)
+        commit(machine, "UPDATE t SET v = replace(v, 'x', 'z') WHERE k = 31")
+        if ends_by == "copy":
+            with pytest.raises(StateDamaged):
+                copy_of(machine)
+    with pytest.raises(StateDamaged), opened(path):
+        pass
+
+
+def test_shrinking_does_not_give_a_damaged_page_a_checksum(tmp_path, monkeypatch):
+    monkeypatch.setattr(space, "FREE_BYTES_MIN", 0)
+    with opened(path := tmp_path / "db") as machine:
+        commit(machine, FILL, "DELETE FROM t WHERE k < 40")
+    with opened(path) as machine:
+        flip(path, contents(path).index(b"row-60-") + 10)
+        with pytest.raises(StateDamaged):
+            [machine._tidy(erases=True) for _ in range(3)]
+
+
+def test_damage_to_the_header_reaches_no_copy_and_stops_no_receiver(path):
+    with reopened(path) as machine:
+        copy = copy_of(machine)
+        with pytest.raises(CopyDamaged):
+            machine.restore([copy[:71] + b"?" + copy[72:]], 1, b"")
+        flip(path, 71)
+        with pytest.raises(StateDamaged):
+            copy_of(machine)
+
+
+def test_a_copy_replaces_a_file_whose_damage_only_the_install_meets(path):
+    with reopened(path) as machine:
+        copy = copy_of(machine)
+        commit(machine, "UPDATE t SET v = 'changed'")
+        flip(path, contents(path).index(b"row-30-") + 10)
+        machine.restore([copy], 1, b"")
+        assert column(machine, "SELECT count(*) FROM t WHERE v LIKE 'row-%'") == [60]
+
+
+def test_a_sender_finds_damage_from_its_wal_if_it_is_asked_again_and_again(path):
+    with reopened(path) as machine:
+        commit(machine, "UPDATE t SET v = replace(v, 'x', 'z')")
+        wal = Path(f"{path}-wal")
+        frame = (contents(wal).index(b"row-30-") - 32) // (PAGE + 24)
+        flip(wal, 32 + frame * (PAGE + 24) + 24, 6)
+        with pytest.raises(StateDamaged):
+            [copy_of(machine) for _ in range(database.CHECKED_COPIES)]
+
+
+def test_no_false_alarm_after_a_partial_checkpoint_of_another_program(tmp_path):
+    with opened(path := tmp_path / "db") as machine:
+        commit(machine, FILL)
+    with opened(path) as machine:
+        commit(machine, "UPDATE t SET v = replace(v, 'x', 'z') WHERE k = 30")
+        with machine.view():
+            commit(machine, add(1000))
+            from_outside(path, "PRAGMA wal_checkpoint")
+        assert b"row-30-z" in contents(path)
+        slices(machine)
+
+
+def test_a_flipped_bit_that_a_query_meets_is_confirmed_between_batches(path):
+    with reopened(path) as machine:
+        flip(path, contents(path).index(b"row-30-") + 10)
+        assert not machine._tidy(erases=False)
+        machine._database.inspector.suspect()
+        with pytest.raises(StateDamaged):
+            machine._tidy(erases=False)
 
 
 def test_the_remedy_for_an_edited_file_works(path):
@@ -177,7 +288,7 @@ def keyed(function):
 @pytest.mark.parametrize("arrives_by", ["start", "copy"])
 def test_indexes_are_rebuilt_for_another_sqlite(tmp_path, monkeypatch, arrives_by):
     results = {1: 1, 2: 2, 3: 3}
-    monkeypatch.setattr(database, "build_of_function", lambda function: "same")
+    monkeypatch.setattr(inspector, "build_of_function", lambda function: "same")
     with opened(path := tmp_path / "db", COMPUTED, **keyed(results.get)) as machine:
         commit(machine, "INSERT INTO t VALUES (1), (2), (3)")
         copy = copy_of(machine)
@@ -188,6 +299,19 @@ def test_indexes_are_rebuilt_for_another_sqlite(tmp_path, monkeypatch, arrives_b
             machine.restore([copy], 1, b"")
         assert column(machine, "SELECT * FROM pragma_integrity_check") == ["ok"]
         commit(machine, "DELETE FROM t WHERE k < 9")
+
+
+def test_no_false_alarm_after_a_kill_while_indexes_are_rebuilt(tmp_path, monkeypatch):
+    with opened(path := tmp_path / "db", COMPUTED, **keyed(abs)) as machine:
+        commit(machine, "INSERT INTO t VALUES (1), (2), (3)")
+    rebuild, hook = inspector.rebuild_computed_indexes, keyed(lambda key: key + 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(inspector, "rebuild_computed_indexes", lambda db: (rebuild(db), crashed(path)))
+        with opened(path, COMPUTED, **hook):
+            pass
+    from_outside(left := Path(f"{path}.crash"), "SELECT * FROM sqlite_master")
+    with opened(left, COMPUTED, **hook) as machine:
+        assert column(machine, "SELECT * FROM pragma_integrity_check") == ["ok"]
 
 
 def test_an_index_that_another_hook_cannot_rebuild_is_named(tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import shutil
 
@@ -9,7 +10,7 @@ import pytest
 
 from fencepost import ApplyContext, FencepostError, NoLeader
 from fencepost.base.errors import StorageCorrupt
-from fencepost.runtime.embedding.sqlite import database
+from fencepost.runtime.embedding.sqlite import inspector, machine
 from fencepost.runtime.embedding.verdicts import scans
 
 from ....waiting import eventually_async
@@ -81,7 +82,7 @@ async def test_a_node_that_meets_damage_is_repaired(name, met_by):
 @pytest.mark.usefixtures("without_scans")
 @simulated
 async def test_a_damaged_node_is_reported_and_serves_nothing_also_after_a_restart(monkeypatch):
-    monkeypatch.setattr(database, "SCRUB_BYTES", 0)
+    monkeypatch.setattr(inspector, "SCRUB_BYTES", 0)
     async with Stores(apply, apply, apply) as fleet:
         await filled(fleet)
         fleet.partition("n3")
@@ -132,6 +133,54 @@ async def test_if_every_voter_is_damaged_the_health_check_fails_and_a_backup_hel
             await cli(fleet, "snapshot", "restore", backup, fleet.folder / name, "--node", name, "--nodes", nodes)
         await fleet.start()
         assert await fleet.stocks() == ITEMS
+
+
+STALE_INDEX = """CREATE TABLE notes (id INTEGER PRIMARY KEY, text); INSERT INTO notes VALUES (1, 'green tea');
+CREATE VIRTUAL TABLE words USING fts5(text, content=notes, content_rowid=id);
+INSERT INTO words (words) VALUES ('rebuild');
+INSERT INTO words (words, rowid, text) VALUES ('delete', 1, 'black tea'); DELETE FROM notes"""
+RANKED = "SELECT rowid FROM words('green') ORDER BY rank"
+
+
+def running(db, context: ApplyContext, sql: str) -> None:
+    db.executescript(sql)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@simulated
+async def test_a_stale_full_text_index_costs_one_request_although_sqlite_calls_it_damage(nodes):
+    async with Stores(*[running] * nodes) as fleet:
+        first = fleet.nodes["n1"]
+        await first.propose(STALE_INDEX)
+        for node in fleet.nodes.values():
+            with pytest.raises(StorageCorrupt, match="cannot read"):
+                await node.read(lambda db: db.execute(RANKED).fetchall())
+        commands = ["INSERT INTO stock VALUES ('before', 1)", RANKED, "INSERT INTO stock VALUES ('after', 1)"]
+        results = await asyncio.gather(
+            *(first.propose(each, id=each[-20:]) for each in commands), return_exceptions=True
+        )
+        assert [type(each).__name__ for each in results] == ["Applied", "ProposalAbandoned", "Applied"]
+        await pass_time(3)
+        assert (await fleet.stocks(), fleet.copies) == ({"before": 1, "after": 1}, {})
+        assert set(await fleet.findings()) == {"abandoned"}
+
+
+@simulated
+async def test_a_node_that_is_offered_only_damaged_copies_says_so(monkeypatch):
+    """A leader of an earlier release does not check its file."""
+    async with Stores(apply, apply, apply, retained_entries=0) as fleet:
+        await filled(fleet)
+        await leave_behind(fleet, "n2")
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                machine, "blanked", lambda chunks: (each[: 3 * PAGE].ljust(len(each), b"\0") for each in chunks)
+            )
+            await fleet.start("n2")
+            await pass_time(3)
+            assert "n2 is stalled: the copy for" in (await fleet.findings())["node-stalled"]
+            assert not fleet.copies
+        await fleet.copied("n2")
+        assert await fleet.stocks() == ITEMS | {"tea": 3}
 
 
 async def leave_behind(fleet, name):
