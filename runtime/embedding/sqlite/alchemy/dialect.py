@@ -60,7 +60,8 @@ class Dialect(SQLiteDialect_pysqlite):
     get_temp_view_names = get_temp_table_names
 
     def get_table_names(self, *arguments: Any, **options: Any) -> list[str]:
-        return [name for name in super().get_table_names(*arguments, **options) if not name.startswith(OWN_PREFIX)]
+        base: Any = super()  # Only some releases of SQLAlchemy annotate this method.
+        return [name for name in base.get_table_names(*arguments, **options) if not name.startswith(OWN_PREFIX)]
 
 
 def _order(row: tuple[Any, ...]) -> list[tuple[str, Any]]:
