@@ -298,6 +298,8 @@ def _machine_summary(content: Mapping[str, Any], size: int) -> str:
             return f"allow machine version {content['version']}"
         case "scan":
             return f"scan of {content['table'] or 'the schema'}"
+        case "shrink":
+            return "shrink the files"
         case "scanned":
             return "scanned all rows" + ("" if content["firm"] else ", without a majority")
     return f"unknown: {content['unknown']}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
@@ -19,7 +19,6 @@ from ..base.units import SECOND
 from ..outbox.dispatch.calls.runtime import LoopRuntime
 from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
-from ..outbox.status import ResourceStatus
 from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
 from ..raft.node.runner import run_on
@@ -106,7 +105,7 @@ class Server(ConfiguredNode):
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
             configuration_status=self.reloader.status,
-            configuration_checks=self.reloader.readiness,
+            configuration_checks=self._further_checks,
             handlers=(self.reloader,),
             machine=extensions.machine,
             proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,
@@ -233,8 +232,8 @@ class Server(ConfiguredNode):
                 connection.finish("this node has stopped")
             self._withdrawing = asyncio.create_task(close_part("peer port", self.transport.close()))
 
-    def readiness(self, resources: Mapping[str, ResourceStatus]) -> dict[str, Check]:
-        checks = super().readiness(resources)
+    def _further_checks(self) -> dict[str, Check]:
+        checks = self.reloader.readiness()
         try:
             self.require_running()
         except TransportError as error:

@@ -122,6 +122,7 @@ VERDICTS = [
     (v.Keep("n2"), "keep the state of n2"),
     (v.Dismiss(5), "dismiss the findings through entry 5"),
     (v.AllowVersion(3), "allow machine version 3"),
+    (v.Shrink(), "shrink the files"),
     (v.Scan(), "scan of the schema"),
     (v.Scan("seats", bytes(2000)), "scan of seats"),
     (v.Scanned(False), "scanned all rows, without a majority"),
