@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import NamedTuple
 
 from .connection import Connection
 from .statements import OWN_PREFIX, refused
@@ -15,26 +16,41 @@ from .tables import INTERNAL, quoted
 
 _MARKS = f"{OWN_PREFIX}_orphans_"
 """These triggers do nothing. Each marks a table, follows its renaming, and goes with it or with a rollback."""
-_MARKED = f"SELECT name, tbl_name FROM sqlite_temp_master WHERE name GLOB '{_MARKS}*' ORDER BY tbl_name{INTERNAL}"
+_MARKED = (
+    f"SELECT name, tbl_name FROM sqlite_temp_master WHERE name GLOB '{_MARKS}*' ORDER BY tbl_name, rowid{INTERNAL}"
+)
 _PARENTS = """SELECT k."table", t.name FROM sqlite_master t, pragma_foreign_key_list(t.name) k
-    WHERE t.type = 'table' AND k."table" != t.name COLLATE NOCASE"""
+    WHERE t.type = 'table' AND (? OR k."table" != t.name COLLATE NOCASE)"""
+_OTHERS = f"""SELECT "table" FROM pragma_foreign_key_list(?, 'main') WHERE "table" != ? COLLATE NOCASE{INTERNAL}"""
 _MISSING = f"""SELECT "table" FROM pragma_foreign_key_list(?, 'main')
-    WHERE "table" COLLATE NOCASE NOT IN (SELECT name FROM sqlite_master WHERE type = 'table') LIMIT 1{INTERNAL}"""
-_VIOLATED = f"SELECT parent FROM pragma_foreign_key_check(?, 'main') LIMIT 1{INTERNAL}"
+    WHERE "table" COLLATE NOCASE NOT IN (SELECT name FROM sqlite_master WHERE type = 'table'){INTERNAL}"""
+_PARENTS_OF = f"""SELECT DISTINCT "table" FROM pragma_foreign_key_list(?, 'main'){INTERNAL}"""
+_ORPHANS = f"""SELECT "rowid", fkid FROM pragma_foreign_key_check(?, 'main')
+    WHERE parent = ? COLLATE NOCASE LIMIT ?{INTERNAL}"""
 
 
-def children_of_tables(db: Connection) -> dict[str, list[str]]:
+class Excused(NamedTuple):
+    """What a drop is not to blame for, in a table that it has spared. An imported file can have broken references."""
+
+    parents: set[str]
+    """The other tables that it refers to. The dropped one is not named, because its successor may be renamed."""
+    orphans: set[tuple[int, int]]
+    """The rowid and the key of each reference to the dropped table that was already broken."""
+
+
+def children_of_tables(db: Connection, *, with_itself: bool) -> dict[str, list[str]]:
     """The tables that refer to each table, whose name is in lower case."""
     children: dict[str, list[str]] = {}
-    for parent, child in db.own(_PARENTS).fetchall():
+    for parent, child in db.own(_PARENTS, (with_itself,)).fetchall():
         children.setdefault(parent.lower(), []).append(child)
     return children
 
 
 @contextmanager
-def sparing(db: Connection, children: Sequence[str]) -> Iterator[None]:
-    """Within this block, no row of these tables changes, and foreign keys are not checked."""
+def sparing(db: Connection, table: str, children: Sequence[str], marks: dict[str, Excused]) -> Iterator[None]:
+    """Within this block, which drops ``table``, no row of its children changes, and foreign keys are not checked."""
     shields = []
+    staying = {child: _excused(db, child, table) for child in dict.fromkeys(children) if child.lower() != table.lower()}
     try:
         for child in dict.fromkeys(children):
             for event in ("DELETE", "UPDATE"):
@@ -43,20 +59,35 @@ def sparing(db: Connection, children: Sequence[str]) -> Iterator[None]:
                 shields.append(name)
         db.own("PRAGMA defer_foreign_keys = ON")
         yield
-        for child in dict.fromkeys(children):
-            target = f"BEFORE DELETE ON main.{quoted(child)}"
-            db.own(f"CREATE TEMP TRIGGER {_MARKS}{next(db.numbers)} {target} WHEN 0 BEGIN SELECT 0; END")
+        for child, excused in staying.items():
+            mark, target = f"{_MARKS}{next(db.numbers)}", f"BEFORE DELETE ON main.{quoted(child)}"
+            db.own(f"CREATE TEMP TRIGGER {mark} {target} WHEN 0 BEGIN SELECT 0; END")
+            marks[mark] = excused
     finally:
         if db.in_transaction:
             db.own("PRAGMA defer_foreign_keys = OFF")  # This also forgets the violations.
             for name in shields:
-                db.own(f"DROP TRIGGER temp.{name}")
+                db.own(f"DROP TRIGGER IF EXISTS temp.{name}")  # Those of the dropped table have gone with it.
 
 
-def check_children(db: Connection) -> None:
+def _excused(db: Connection, child: str, table: str) -> Excused:
+    parents = {parent.lower() for (parent,) in db.own(_OTHERS, (child, table)).fetchall()}
+    # SQLite cannot check a key whose parent column is not unique, and the rebuild may be meant to correct that.
+    can_check = db.compiles(f"PRAGMA main.foreign_key_check({quoted(child)})")
+    orphans = db.own(_ORPHANS, (child, table, -1)).fetchall() if can_check else []
+    return Excused(parents, {each for each in orphans if each[0] is not None})
+
+
+def check_children(db: Connection, marks: dict[str, Excused]) -> None:
     """Raises NotSupportedError unless each table that was spared is gone, or has what it refers to again."""
     for mark, child in db.own(_MARKED).fetchall():
-        for (parent,) in db.own(_MISSING, (child,)).fetchall() or db.own(_VIOLATED, (child,)).fetchall():
-            remedy = f"in the same command, drop that table too, or make {parent} again with all that they refer to"
-            raise refused(f"dropping {parent}", f"the rows of {child} refer to it; {remedy}")
+        others, old = marks[mark]
+        missing = db.own(_MISSING, (child,)).fetchall()
+        for (parent,) in db.own(_PARENTS_OF, (child,)).fetchall():
+            if parent.lower() in others:
+                continue
+            if (parent,) in missing or not old.issuperset(db.own(_ORPHANS, (child, parent, len(old) + 1)).fetchall()):
+                remedy = f"in the same command, drop that table too, or make {parent} again with all that they refer to"
+                raise refused(f"dropping {parent}", f"the rows of {child} refer to it; {remedy}")
         db.own(f"DROP TRIGGER temp.{mark}")
+    marks.clear()

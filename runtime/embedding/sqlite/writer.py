@@ -67,6 +67,7 @@ class Writer(Connection):
         self._rules = RULES_VERSION
         self._changes_schema = self._changed_schema = False
         self._children: dict[str, list[str]] = {}
+        self._marks: dict[str, dropping.Excused] = {}
         self._altered: str | None = None
         self._compares = compare
         self._context = ApplyContext(0, 0, 0)
@@ -153,7 +154,7 @@ class Writer(Connection):
 
     def _finish_schema(self) -> None:
         try:
-            dropping.check_children(self)
+            dropping.check_children(self, self._marks)
             timeless.guard(self)
             if self.written.is_behind:
                 self.written.catch_up()
@@ -236,13 +237,13 @@ class Writer(Connection):
 
     def _drop(self, sql: str, run: Callable[[], object]) -> None:
         with self._unchecked():
-            self._children = dropping.children_of_tables(self)
+            self._children = dropping.children_of_tables(self, with_itself=self._rules >= 2)
         # The authorizer refuses to drop a table that is still among these.
-        children = self._children.pop(self._table_of(sql) or "", None) if self._rules >= 2 else None
-        if children is None:
+        table = self._table_of(sql) if self._rules >= 2 else None
+        if table is None or (children := self._children.pop(table, None)) is None:
             run()
             return
-        with self._unchecked(), dropping.sparing(self, children):
+        with self._unchecked(), dropping.sparing(self, table, children, self._marks):
             self.is_lent = True
             try:
                 run()
@@ -298,6 +299,8 @@ class Writer(Connection):
             return refused(f"dropping {name}", f"{why}; to keep them, copy both tables, and drop that one first")
         if action == sqlite3.SQLITE_READ:
             is_local = name in _LOCAL_TABLES or (name, detail) == ("sqlite_master", "rootpage")
+            if not detail and self._rules >= 2:  # Without a column, SQLite passes the names as they are written.
+                is_local |= name == "sqlite_temp_schema" or (database or "").lower() == "temp"
             # SQLite itself reads its catalogue to change it.
             if is_local and not (self._changes_schema and name.endswith("_master")):
                 return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")

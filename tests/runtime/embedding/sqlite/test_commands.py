@@ -240,3 +240,10 @@ def test_full_disk_is_reported_even_if_apply_swallows_it(tmp_path):
     with opened(tmp_path / "db") as machine:
         batch(machine, add(3, 10**6))
         assert column(machine) == [1, 3]
+
+
+@pytest.mark.parametrize("table", ["temp.sqlite_master", "TEMP.sqlite_schema", "sqlite_temp_schema"])
+def test_temporary_objects_cannot_be_counted_from_version_2_of_the_rules(machine, table):
+    machine.apply(under(1), sql := f"SELECT count(*) FROM {table}")
+    with pytest.raises(ProposalRejected, match="differs between nodes"):
+        machine.apply(under(2), sql)

@@ -64,3 +64,45 @@ def test_table_that_stays_must_keep_what_it_refers_to(machine):
             machine.apply(CONTEXT, command)
     batch(machine, "CREATE TABLE later (k)")
     assert column(machine, EVERYTHING) == [1]
+
+
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL", "RESTRICT"])
+def test_rebuilding_a_table_that_refers_to_itself_fires_no_trigger(tmp_path, action):
+    columns = f"(k INTEGER PRIMARY KEY, up REFERENCES tree ON DELETE {action})"
+    schema = f"""CREATE TABLE tree {columns}; CREATE TABLE stays (k);
+        CREATE TRIGGER deleted AFTER DELETE ON tree BEGIN DELETE FROM stays; END;
+        CREATE TRIGGER updated AFTER UPDATE ON tree BEGIN DELETE FROM stays; END;
+        INSERT INTO tree VALUES (1, NULL), (2, 1), (3, 2); INSERT INTO stays VALUES (1);"""
+    copy = f"CREATE TABLE new {columns}; INSERT INTO new SELECT * FROM tree"
+    with opened(tmp_path / "a.db", schema) as machine:
+        batch(machine, script(f"{copy}; DROP TABLE tree; ALTER TABLE new RENAME TO tree"))
+        assert column(machine, "SELECT up FROM tree, stays ORDER BY tree.k") == [None, 1, 2]
+    with opened(tmp_path / "b.db", schema) as machine:
+        batch(machine, "DROP TABLE tree")
+        assert column(machine, "SELECT k FROM stays") == [1]
+
+
+@pytest.mark.parametrize(
+    ("options", "orphan"), [("", "9, 1, NULL"), ("WITHOUT ROWID", "1, 9, NULL"), ("WITHOUT ROWID", "1, 1, 9")]
+)
+def test_only_references_that_the_command_breaks_stop_a_rebuild(tmp_path, options, orphan):
+    schema = f"""CREATE TABLE a (k INTEGER PRIMARY KEY, next); CREATE TABLE b (k INTEGER PRIMARY KEY);
+        CREATE TABLE c (k PRIMARY KEY, a REFERENCES A, b REFERENCES B, lost REFERENCES missing) {options};
+        INSERT INTO a VALUES (1, NULL); INSERT INTO b VALUES (1);"""
+    with opened(tmp_path / "a.db", schema) as machine:
+        # An imported file can have such rows.
+        writer = machine._database.writer
+        for sql in ("PRAGMA foreign_keys = OFF", f"INSERT INTO c VALUES (1, 1, 1, NULL), (2, {orphan})"):
+            writer.own(sql)
+        writer.own("PRAGMA foreign_keys = ON")
+        batch(machine, script(REBUILD.format(1)))
+        for ending, name in [("", "a"), ("; ALTER TABLE a RENAME TO z", "z")]:
+            with pytest.raises(ProposalRejected, match=f"(?i)dropping {name} .* the rows of c"):
+                machine.apply(CONTEXT, script(REBUILD.format(0) + ending))
+
+
+def test_rebuild_can_give_a_key_the_unique_column_that_it_lacked(tmp_path):
+    schema = "CREATE TABLE a (k, next); CREATE TABLE b (k PRIMARY KEY); CREATE TABLE c (a REFERENCES a (k))"
+    with opened(tmp_path / "a.db", schema) as machine:
+        batch(machine, script(REBUILD.format(1)), "INSERT INTO a VALUES (1, NULL)", "INSERT INTO c VALUES (1)")
+        assert column(machine, "SELECT a FROM c") == [1]
