@@ -17,6 +17,7 @@ from google_crc32c import value as crc32c
 from msgspec.msgpack import encode
 
 from .connection import OWN_PREFIX, ROW_TRIGGERS, Connection
+from .failures import code_of
 from .tables import INTERNAL, NOT_OURS, OWNER, Table, describe, quoted
 
 VALUE_LENGTH_MAX = 4 << 20
@@ -102,6 +103,13 @@ class Written:
 
     def _must_wait(self) -> bool:
         """A change of a temporary trigger can abort a statement whose rows the application is still reading."""
+        try:
+            # Once a batch has written to an R-tree, that keeps a statement of its own running until a savepoint.
+            self._db.own("SAVEPOINT probe")
+            self._db.own("RELEASE probe")
+        except sqlite3.OperationalError as error:
+            if code_of(error) != sqlite3.SQLITE_BUSY:  # A statement that writes is running.
+                raise
         try:
             self._define_fold()  # SQLite refuses to replace a function exactly while a statement is running.
         except sqlite3.OperationalError:

@@ -236,3 +236,16 @@ def test_program_sees_nothing_of_the_hashing(tmp_path):
 def test_program_cannot_add_to_the_hash(machine):
     with pytest.raises(ProposalRejected, match="own"):
         machine.apply(CONTEXT, "SELECT _fencepost_add(1)")
+
+
+@pytest.mark.parametrize("change", ["CREATE TABLE y AS SELECT k, a AS v FROM r", "ALTER TABLE u RENAME TO y"])
+def test_hash_does_not_depend_on_an_rtree_that_the_batch_has_written(tmp_path, change):
+    hashes = set()
+    for commits in (False, True):
+        with opened(tmp_path / str(commits), f"{TABLES} CREATE VIRTUAL TABLE r USING rtree(k, a, b)") as machine:
+            machine.apply(CONTEXT, "INSERT INTO r VALUES (1, 1, 2)")
+            if commits:
+                batch(machine)
+            sql = f"SELECT * FROM r; {change}; INSERT INTO y VALUES (1, 1); UPDATE y SET v = 2"
+            hashes.add(written(machine, script(sql)))
+    assert len(hashes) == 1
