@@ -46,8 +46,10 @@ class Dialect(SQLiteDialect_pysqlite):
         cursor.execute(statement, parameters)
 
     def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        # A flush takes these rows from a set of objects, so each node would give them other rowids.
-        if context.isinsert and context.compiled.statement.table in context.root_connection.connection.associations:
+        # A flush takes these rows from a set of objects, so each node would give them other rowids, or fire their
+        # triggers in another order.
+        writes = context.isinsert or context.isupdate or context.isdelete
+        if writes and context.compiled.statement.table in context.root_connection.connection.associations:
             parameters = sorted(parameters, key=_order)
         cursor.executemany(statement, parameters)
 

@@ -20,6 +20,8 @@ class Driver:
         """The cursors that still have rows, in order."""
         self.associations: Collection[object] = ()
         """The tables of the many-to-many relationships that are being flushed."""
+        self.is_connected = False
+        """The first connect of a process ends with a rollback, which would close the command's other cursors."""
         self._savepoints: dict[str, Savepoint] = {}
         self.savepoint(_OUTERMOST)
 
@@ -31,7 +33,8 @@ class Driver:
         self.savepoint(_OUTERMOST)
 
     def rollback(self) -> None:
-        self.rollback_to(_OUTERMOST)
+        if self.is_connected:
+            self.rollback_to(_OUTERMOST)
 
     def close(self) -> None:
         """The connection is only lent."""

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import sqlalchemy
 from sqlalchemy import event
 from sqlalchemy.exc import StatementError
-from sqlalchemy.orm import Session, SessionTransaction, UOWTransaction, object_mapper
+from sqlalchemy.orm import Session, SessionTransaction, UOWTransaction
 from sqlalchemy.pool import NullPool
 from sqlalchemy.util.topological import sort_as_subsets
 
@@ -54,6 +54,7 @@ def run(db: object, function: Callable[[Session], R]) -> R:
 def _run(db: Connection, function: Callable[[Session], R]) -> R:
     _OFFERED.set(driver := Driver(db))
     with _ENGINE.connect() as connection:
+        driver.is_connected = True
         session = _WritingSession(connection, driver) if isinstance(db, Writer) else Session(connection)
         try:
             result = function(session)
@@ -106,13 +107,13 @@ def _let_go(session: _WritingSession, instance: object) -> None:
 @event.listens_for(_WritingSession, "before_flush")
 def _order_flush(session: _WritingSession, work: UOWTransaction, *unused: object) -> None:
     vars(work)["execute"] = partial(_flush_in_order, work)
-    mappers = {object_mapper(instance) for instance in (*session.new, *session.dirty)}
-    session.driver.associations = {each.secondary for mapper in mappers for each in mapper.relationships}
 
 
 def _flush_in_order(work: Any) -> None:
     """If a table refers to itself, SQLAlchemy runs the steps that are ready in the order of their addresses."""
     steps = sorted(work._generate_actions(), key=lambda step: (step.sort_key, getattr(step, "isdelete", False)))
+    # Only now does the flush know all its objects, such as the orphans that it deletes.
+    work.session.driver.associations = {each.secondary for mapper in work.mappers for each in mapper.relationships}
     for ready in sort_as_subsets(work.dependencies, steps):
         left = set(ready)
         for step in ready:

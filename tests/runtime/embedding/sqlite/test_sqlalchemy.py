@@ -19,7 +19,9 @@ from sqlalchemy import (
     Index,
     Integer,
     MetaData,
+    NullPool,
     Table,
+    create_engine,
     event,
     exc,
     func,
@@ -247,6 +249,61 @@ def test_rows_of_a_many_to_many_relationship_get_the_same_rowids_everywhere(mach
 
     batch(machine, command)
     assert column(machine, "SELECT note FROM tagged ORDER BY rowid") == list(range(2, 52))
+
+
+@pytest.mark.parametrize("unlink", [Session.delete, lambda session, note: note.tags.clear()])
+def test_rows_of_a_many_to_many_relationship_are_deleted_in_one_order(machine, unlink):
+    @with_session
+    def command(session):
+        session.add_all(notes := [Note(text=str(number), tags=[Tag()]) for number in range(50)])
+        session.flush()
+        with session.no_autoflush:
+            for note in notes:
+                unlink(session, note)
+
+    trigger = "CREATE TRIGGER audit AFTER DELETE ON tagged BEGIN INSERT INTO gone VALUES (old.note); END"
+    batch(machine, "CREATE TABLE gone (note)", trigger, command)
+    assert column(machine, "SELECT note FROM gone ORDER BY rowid") == list(range(2, 52))
+
+
+def test_rows_of_a_many_to_many_relationship_follow_new_keys_in_one_order(tmp_path):
+    class Other(DeclarativeBase):
+        pass
+
+    link = Table("link", Other.metadata, Column("a", ForeignKey("a.id")), Column("b", ForeignKey("b.id")))
+
+    class B(Other):
+        __table__ = Table("b", Other.metadata, Column("id", Integer, primary_key=True))
+
+    class A(Other):
+        __table__ = Table("a", Other.metadata, Column("id", Integer, primary_key=True))
+        others = relationship(B, secondary=link, passive_updates=False)
+
+    @with_session
+    def command(session):
+        session.add_all(rows := [A(others=[B()]) for _ in range(50)])
+        session.flush()
+        for row in rows:
+            row.id += 100
+
+    schema = """CREATE TABLE a (id INTEGER PRIMARY KEY); CREATE TABLE b (id INTEGER PRIMARY KEY);
+        CREATE TABLE link (a, b); CREATE TABLE moved (a);
+        CREATE TRIGGER audit AFTER UPDATE ON link BEGIN INSERT INTO moved VALUES (old.a); END"""
+    with opened(tmp_path / "a.db", schema) as machine:
+        batch(machine, command)
+        assert column(machine, "SELECT a FROM moved ORDER BY rowid") == list(range(1, 51))
+
+
+def test_first_session_of_a_process_leaves_the_commands_cursors_open(machine, monkeypatch):
+    unused = create_engine(sessions.URL, creator=sessions._connect, poolclass=NullPool, pool_reset_on_return=None)
+    monkeypatch.setattr(sessions, "_ENGINE", unused)
+
+    def command(db):
+        for (name,) in db.execute("VALUES ('a'), ('b'), ('c')"):
+            with_session(write)(db, CONTEXT, Write(name))
+
+    batch(machine, command)
+    assert texts(machine) == ["first", "a", "b", "c"]
 
 
 def test_flush_of_a_table_that_refers_to_itself_has_one_order(machine):
