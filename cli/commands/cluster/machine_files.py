@@ -127,7 +127,7 @@ def _refusal(found: Import, file: Path, *, force: bool) -> CheckFailed | None:
     if "error" in severities:
         return CheckFailed(f"{file} cannot be replicated as it is; nothing was written", next_step=remedy)
     if "rejects" in severities and not force:
-        remedy += "; or add --force, and correct the schema in a migration"
+        remedy += "; or add --force, and correct what remains in a migration"
         return CheckFailed(f"the schema of {file} would make commands fail; nothing was written", next_step=remedy)
     return None
 

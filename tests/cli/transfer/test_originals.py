@@ -46,7 +46,7 @@ UNFIT = f"""
 """
 LISTED = [
     ("error", "table both", "ON CONFLICT ROLLBACK"),
-    ("error", "table both", "INITIALLY DEFERRED"),
+    ("rejects", "table both", "INITIALLY DEFERRED"),
     ("error", "trigger undo", "RAISE ( ROLLBACK"),
     ("error", "table _fencepost_mine", "a name that starts with"),
     ("error", "table full", "rowid 2**63 - 1"),

@@ -52,7 +52,7 @@ class Import:
                     raise original.damaged(checked.damage)
                 found = survey(db, on_connect)
         original.check_unchanged()
-        self._stale, self.schema = checked.stale, found.schema
+        self._stale, self._reworded, self.schema = checked.stale, found.reworded, found.schema
         self.findings = [*found.findings, *(Finding("note", "integrity", line) for line in checked.unchecked)]
 
     def write_file(self) -> tuple[Path, list[str]]:
@@ -83,6 +83,11 @@ class Import:
         db.execute(f"INSERT INTO {OWN_PREFIX}_versions VALUES (1, ?)", (fingerprint(self.schema),))
         # A machine checks its schema only against a file that has a bookmark. It replaces this one by its own.
         db.execute(f"INSERT INTO {OWN_PREFIX}_bookmarks VALUES (0, x'')")
+        # When a key is checked has no bearing on how the rows are stored.
+        db.execute("PRAGMA writable_schema = ON")
+        for name, sql in self._reworded.items():
+            db.execute("UPDATE sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, name))
+        db.execute("PRAGMA writable_schema = OFF")
 
 
 def first_label(configuration: Configuration) -> Snapshot:

@@ -72,8 +72,7 @@ class PlainDatabase(sqlite3.Connection):
             self.set_progress_handler(lambda: None, 100_000)
             for setting in ("temp_store = MEMORY", "secure_delete = ON", "ignore_check_constraints = ON"):
                 self.execute(f"PRAGMA {setting}")
-            if on_connect is not None:
-                prepare(self, on_connect)  # type: ignore[arg-type]  # It uses only the attributes above.
+            prepare(self, on_connect)  # type: ignore[arg-type]  # It uses only the attributes above.
         except BaseException:
             self.close()
             raise

@@ -5,6 +5,7 @@ There are no rules here. The schema is tried, piece by piece, on an empty databa
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -16,7 +17,7 @@ from typing import Literal, NamedTuple
 from ...protocols import ApplyContext
 from ..failures import is_local
 from ..preparing import OnConnect
-from ..statements import checked_verb, written_tokens
+from ..statements import OWN_PREFIX, checked_verb, located_tokens, written_tokens
 from ..tables import quoted
 from ..writer import Writer
 from .plain import GIVE_HOOK, PlainDatabase, StandIns
@@ -27,6 +28,10 @@ Severity = Literal["error", "rejects", "note"]
 _ROWID_MAX = 2**63 - 1
 _BEFORE_TABLE = {"TABLE", "VIEW", "EXISTS", "INTO", "REFERENCES", "USING", "."}
 _ANY_VALUE = "2000-01-01"
+_DEFERRED = (
+    "INITIALLY DEFERRED cannot be replicated; with --force the import takes these words out, and the key is then "
+    "checked after each statement"
+)
 _OBJECTS = """SELECT type, name, sql, type = 'table' AND NOT rootpage FROM sqlite_master
     WHERE sql NOT NULL AND name NOT GLOB 'sqlite_*' ORDER BY type != 'table', type != 'index', type != 'view', rowid"""
 
@@ -42,6 +47,8 @@ class Survey:
     schema: str = ""
     """The SQL that makes an empty database of the same kind."""
     findings: list[Finding] = field(default_factory=list)
+    reworded: dict[str, str] = field(default_factory=dict)
+    """The new definition of each table that had a deferred key."""
 
 
 class _Object(NamedTuple):
@@ -59,6 +66,12 @@ def survey(db: PlainDatabase, on_connect: OnConnect | None) -> Survey:
     shadows = _shadow_tables(objects, on_connect)
     # A full-text index may take its columns from an ordinary table.
     objects = sorted((each for each in objects if each.name not in shadows), key=_place)
+    reworded = {
+        each.name: sql for each in objects if each.kind == "table" and (sql := _immediate(each.sql)) != each.sql
+    }
+    objects = [
+        each._replace(sql=reworded.get(each.name, each.sql)) if each.kind == "table" else each for each in objects
+    ]
     writer = Writer(Path("/trial"), "memory", on_connect=on_connect)
     try:
         trial = _Trial(writer)
@@ -66,6 +79,7 @@ def survey(db: PlainDatabase, on_connect: OnConnect | None) -> Survey:
         findings += [finding for each in objects for finding in (*trial.call_functions(each), *trial.use(each))]
     finally:
         writer.dispose()
+    findings += [Finding("rejects", f"table {name}", _DEFERRED) for name in reworded]
     findings += _rows(db)
     for name in dict.fromkeys((*trial.stand_ins.names, *db.stand_ins.names)):
         findings.append(Finding("note", "schema", f"the program's on_connect must provide {name}"))
@@ -73,7 +87,18 @@ def survey(db: PlainDatabase, on_connect: OnConnect | None) -> Survey:
         findings.append(Finding("note", "statistics", "those of ANALYZE are left out, so query plans may change"))
     # A statement can end in a comment.
     ended = (each.sql + (";\n" if sqlite3.complete_statement(f"{each.sql};") else "\n;\n") for each in objects)
-    return Survey("".join(ended), list(dict.fromkeys(findings)))
+    # Reading a file as text changes these also within quotes, and so would change the schema's fingerprint.
+    schema = re.sub(r"\r\n?", "\n", "".join(ended))
+    return Survey(schema, list(dict.fromkeys(findings)), reworded)
+
+
+def _immediate(sql: str) -> str:
+    """Without these two words, a DEFERRABLE key is checked after each statement."""
+    tokens = located_tokens(sql)
+    for at in reversed(range(len(tokens) - 2)):
+        if [token[0].upper() for token in tokens[at : at + 3]] == ["DEFERRABLE", "INITIALLY", "DEFERRED"]:
+            sql = sql[: tokens[at].end()] + sql[tokens[at + 2].end() :]
+    return sql
 
 
 def _place(each: _Object) -> tuple[bool, bool]:
@@ -123,15 +148,14 @@ class _Trial:
     def create(self, each: _Object) -> Iterator[Finding]:
         if (error := self._fails(each.sql)) is None:
             return
-        hint = f"; {GIVE_HOOK}" if each.is_virtual and str(error).startswith("no such") else ""
-        yield Finding("error", str(each), f"{error}{hint}")
+        yield _error(each, error)
         # The writer stops at its first objection.
         tokens = written_tokens(each.sql)
         for start in range(len(tokens)):
             try:
                 checked_verb(" ".join(["CREATE", *tokens[start : start + 3]]))
             except sqlite3.NotSupportedError as further:
-                yield Finding("error", str(each), str(further))
+                yield _error(each, further)
         self._refused.add(each.name)
         with suppress(sqlite3.Error):  # What depends on it should not be blamed.
             self.stand_ins.retrying(lambda: self._writer.own(each.sql))
@@ -166,6 +190,18 @@ class _Trial:
             is_general = isinstance(error, sqlite3.NotSupportedError | sqlite3.OperationalError)
             if error is not None and is_general and "because it is a view" not in str(error):
                 yield _about(each, error)
+
+
+def _error(each: _Object, error: sqlite3.Error) -> Finding:
+    if each.name.lower().startswith(OWN_PREFIX):
+        remedy = "give it another name"
+    elif each.is_virtual:
+        remedy = GIVE_HOOK if str(error).startswith("no such") else "drop it"
+    elif each.kind == "table":
+        remedy = "copy its rows to a corrected table, drop it, and give that one its name"
+    else:
+        remedy = "drop it, and create a corrected one"
+    return Finding("error", str(each), f"{error}; {remedy}")
 
 
 def _about(each: _Object, error: sqlite3.Error) -> Finding:

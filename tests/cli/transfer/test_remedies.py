@@ -1,0 +1,101 @@
+"""Databases that the import objects to, followed until a node serves them."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from fencepost import ProposalRejected
+
+from .support import cluster_of, database, dry_run, found, rows
+
+pytestmark = pytest.mark.slow
+
+DJANGO = """
+import sys, django
+from django.conf import settings
+from django.core.management import call_command
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}
+apps = ["django.contrib.contenttypes", "django.contrib.auth"]
+settings.configure(DATABASES={"default": database}, INSTALLED_APPS=apps)
+django.setup()
+call_command("migrate", verbosity=0)
+from django.contrib.auth.models import Group, User
+
+User.objects.create(username="INITIALLY DEFERRED").groups.add(Group.objects.create(name="staff"))
+"""
+
+
+async def test_deferred_keys_of_a_django_database_become_immediate(tmp_path):
+    subprocess.run([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"], check=True)
+    database(file, "CREATE TABLE odd (a DEFAULT 'DEFERRABLE INITIALLY DEFERRED')")
+    before, schema = file.read_bytes(), tmp_path / "schema.sql"
+    refusal = found(file, tmp_path / "imported" / "n1", exits=8)
+    assert "rejects: table auth_user_groups: INITIALLY DEFERRED" in refusal
+    assert "add --force" in refusal
+    found(file, tmp_path / "imported" / "n1", "--force", "--schema", schema)
+    assert file.read_bytes() == before
+    async with (
+        cluster_of(schema.read_text(), tmp_path / "imported") as one,
+        cluster_of(schema.read_text(), tmp_path) as new,
+    ):
+        for node in (one.nodes["n1"], new.nodes["n1"]):
+            with pytest.raises(ProposalRejected, match="FOREIGN KEY"):
+                await node.propose("INSERT INTO auth_user_groups (user_id, group_id) VALUES (7, 7)")
+            await node.propose("INSERT INTO odd DEFAULT VALUES")
+            assert await rows(node, "SELECT a FROM odd") == [("DEFERRABLE INITIALLY DEFERRED",)]
+        assert await rows(one.nodes["n1"], "SELECT user_id, group_id FROM auth_user_groups") == [(1, 1)]
+
+
+@pytest.mark.parametrize("read", [lambda path: path.read_text(), lambda path: path.read_bytes().decode()])
+async def test_schema_with_a_carriage_return_fits_however_it_is_read(tmp_path, read):
+    file = database(tmp_path / "a.db", "CREATE TABLE t (a DEFAULT 'x\r\ny\rz')")
+    found(file, tmp_path / "n1", "--schema", schema := tmp_path / "schema.sql")
+    async with cluster_of(read(schema), tmp_path) as cluster:
+        await cluster.nodes["n1"].propose("INSERT INTO t DEFAULT VALUES")
+        assert await rows(cluster.nodes["n1"], "SELECT a FROM t") == [("x\r\ny\rz",)]
+
+
+def test_regexp_needs_no_hook(tmp_path):
+    script = """CREATE TABLE t (a CHECK (a LIKE 'a')); INSERT INTO t VALUES ('a');
+        CREATE INDEX i ON t (a) WHERE a LIKE 'a';
+        PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = replace(sql, 'LIKE', 'REGEXP')"""
+    file = database(tmp_path / "a.db", script)
+    assert dry_run(file)["findings"] == []
+    found(file, tmp_path / "n1")
+
+
+@pytest.mark.parametrize(
+    ("script", "remedy", "followed"),
+    [
+        (
+            "CREATE TABLE t (a UNIQUE ON CONFLICT ROLLBACK)",
+            "copy its rows to a corrected table, drop it, and give that one its name",
+            "CREATE TABLE n (a UNIQUE); INSERT INTO n SELECT * FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t",
+        ),
+        (
+            "CREATE TABLE t (a); CREATE TRIGGER x AFTER DELETE ON t BEGIN SELECT RAISE(ROLLBACK, ''); END",
+            "drop it, and create a corrected one",
+            "DROP TRIGGER x; CREATE TRIGGER x AFTER DELETE ON t BEGIN SELECT RAISE(ABORT, ''); END",
+        ),
+        ("CREATE TABLE _fencepost_t (a)", "give it another name", "ALTER TABLE _fencepost_t RENAME TO t"),
+        (
+            f"CREATE TABLE t (a); INSERT INTO t (rowid) VALUES ({2**63 - 1})",
+            "renumber that row",
+            "UPDATE t SET rowid = 1",
+        ),
+        (
+            f"CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES ({2**63 - 1}); DELETE FROM t",
+            "lower it in sqlite_sequence",
+            "UPDATE sqlite_sequence SET seq = 1",
+        ),
+    ],
+    ids=["table", "trigger", "name", "rowid", "sequence"],
+)
+def test_an_error_is_gone_once_its_remedy_is_followed(tmp_path, script, remedy, followed):
+    (finding,) = dry_run(file := database(tmp_path / "a.db", script))["findings"]
+    assert (finding["severity"], finding["what"][-len(remedy) :]) == ("error", remedy)
+    assert dry_run(database(file, followed))["findings"] == []
