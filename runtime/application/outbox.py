@@ -210,6 +210,9 @@ class Outbox(OutboxResources):
         Enqueue it with ``not_before``, and the machine applies the payload exactly once, from that time on. A timer
         that is due can arrive although it was cancelled. Waiting timers refer to ``name``, which defaults to the
         class's name. They need feature level 7.
+
+        Give a timer no ``id`` or ``lane``: one with an id that was used before does not fire, and one in a lane waits
+        for those enqueued before it, even if they are due later.
         """
         if not (name := name or getattr(command, "__name__", "")):
             raise ConfigurationError(f"{command!r} has no name to give its timer", next_step="pass name=")
