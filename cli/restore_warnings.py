@@ -9,7 +9,7 @@ from typing import NamedTuple
 from ..base.levels import SCOPES_LEVEL, UNCERTAIN_LEVEL
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
-from ..outbox.state.on_end import MACHINE
+from ..outbox.state.on_end import MACHINE, is_timer
 
 _TREATMENT = {
     "fenced": "they are sent again, and the resource skips those that it has applied",
@@ -34,7 +34,9 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
     now_ns = max(time.time_ns(), machine.cluster_time_ns)
     uncertain, lines, expired = {}, [], 0
     for resource, pending in sorted(machine.pending.items()):
-        due = [each for each in pending.values() if each.not_before_ns <= now_ns]
+        # A timer's effect is in the machine, which goes back with the log.
+        outside = (each for each in pending.values() if not is_timer(resource, each.effect))
+        due = [each for each in outside if each.not_before_ns <= now_ns]
         expired += sum(0 < each.deadline_ns <= now_ns and each.state is not CommandState.IN_DOUBT for each in due)
         if due:
             uncertain[resource] = len(due)
