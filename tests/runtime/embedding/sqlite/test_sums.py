@@ -152,7 +152,7 @@ def test_damage_is_remembered_if_its_repair_is_cut_short(path, monkeypatch):
         copy = copy_of(machine)
         flip(path, contents(path).index(b"row-30-") + 10)
         machine._mark_damaged()
-        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012 - a patch
             patch.setattr(Path, "replace", lambda *names: signal.raise_signal(signal.SIGINT))
             machine.restore([copy], 1, b"")
     with pytest.raises(StateDamaged), reopened(path):
