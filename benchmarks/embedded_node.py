@@ -95,10 +95,10 @@ async def serve_register(settings: NodeSettings) -> None:
 
 
 async def serve_store(variants: list[str], settings: NodeSettings) -> None:
-    """The variants are "spread" keys, "uncompared" rows, "unchecked" outcomes, and "raising" commands."""
+    """The variants are "spread" keys, "ids", "uncompared" rows, "unchecked" outcomes, and "raising" commands."""
 
     def write() -> Awaitable[object]:
-        return node.propose((next(keys), VALUE))
+        return node.propose((next(keys), VALUE), id=f"request-{next(writes)}-{settings.node_id}" if has_ids else None)
 
     async def write_among_bad_commands() -> None:
         if next(writes) % (BAD_EVERY - 1) == 0:
@@ -113,12 +113,15 @@ async def serve_store(variants: list[str], settings: NodeSettings) -> None:
 
     keys = itertools.cycle([os.urandom(8).hex() for _ in range(SPREAD_KEYS)] if "spread" in variants else [KEY])
     path, writes, raising = Path(f"{settings.data_dir}.db"), itertools.count(1), "raising" in variants
+    has_ids = "ids" in variants
     if raising:
         logging.basicConfig(filename=f"{settings.data_dir}.log")  # The tracebacks are part of the cost.
     if "unchecked" in variants:
         node = Node(settings, store(path, compare=False), on_error="stop")
+    elif "uncompared" in variants:
+        node = Node(settings, store(path, compare=False))
     else:
-        node = Node(settings, store(path, put_or_raise if raising else put, compare="uncompared" not in variants))
+        node = Node(settings, store(path, put_or_raise if raising else put))
     async with node:
         await obey(
             node, count_puts, write=write_among_bad_commands if raising else write, read=partial(read, node, get)
