@@ -36,7 +36,7 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, NamedTuple
 
-import msgpack
+import msgspec
 
 from benchmarks import opening
 from benchmarks.opening import entries, open_directory
@@ -160,7 +160,7 @@ class Raw:
 
     def __init__(self, path: Path, batch: int) -> None:
         write = Persist(1_000_000, None, 0, entries(1_000_000, batch, PAYLOAD), 0, None, 0)
-        body: bytes = msgpack.packb([write])
+        body: bytes = msgspec.msgpack.encode([write])
         self._pieces = encode_record(0, 0, 1, body)
         self._size = sum(map(len, self._pieces))
         self._body_bytes = len(body)

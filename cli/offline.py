@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from ..api.members import Membership
 from ..api.method import to_wire
 from ..base.errors import NotFound, SnapshotFailed, UnknownEntry
@@ -155,7 +157,7 @@ def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
         applier.adopt(applier.prepare(verified(disk, file)), file.label.last_index)
     entries = [each for each in log.entries if applier.last_applied < each.index <= last_index]
     if entries:  # Only the application can apply its own entries, and no placed command depends on them.
-        applier.apply([each._replace(data=b"") if each.kind == EntryKind.EMBEDDED else each for each in entries])
+        applier.apply([replace(each, data=b"") if each.kind == EntryKind.EMBEDDED else each for each in entries])
     return machine
 
 

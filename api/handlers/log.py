@@ -72,7 +72,7 @@ def _redacted(entry: Entry, hide_credentials: bool) -> Entry:
             change = type(change)("")
         case _:
             return entry
-    return entry._replace(data=encode_change(change))
+    return structs.replace(entry, data=encode_change(change))
 
 
 def _fitting(entries: list[Entry]) -> list[Entry]:

@@ -134,7 +134,8 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
     current, part_end = None, 0
     created: dict[str, list[CommandRecord]] = {}
     for position in range(len(results), len(entries)):
-        index, term, _, time_ns, data = entries[position]
+        entry = entries[position]
+        index, term, time_ns, data = entry.index, entry.term, entry.time_ns, entry.data
         try:
             if data[:3] == RECEIPT_HEAD:
                 operation_id, resource, effect, lane, payload, _, _, _, receipt = UNTIMED_ROW_DECODER.decode(data[2:])

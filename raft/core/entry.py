@@ -1,13 +1,15 @@
 """What the log holds: entries, and the durable pair of term and vote.
 
-These are named tuples, because those are immutable, cheap to create, and encode directly as arrays. Payloads are opaque
-bytes throughout.
+All are immutable, and encode directly as arrays. An entry is a struct, which is quicker to make and to read than a
+named tuple, and which the garbage collector need not visit. Payloads are opaque bytes throughout.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
 from typing import NamedTuple
+
+import msgspec
 
 from .configuration import Configuration
 
@@ -37,7 +39,7 @@ class EntryKind(IntEnum):
     """A change of a scope or its lease. From feature level 2."""
 
 
-class Entry(NamedTuple):
+class Entry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
     """One log entry.
 
     ``time_ns`` is cluster time in nanoseconds since the Unix epoch. The leader sets it, never lower than in the
@@ -45,7 +47,7 @@ class Entry(NamedTuple):
     integer, so that an unknown kind can be decoded and is rejected only when it is applied.
     """
 
-    index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
+    index: int
     term: int
     kind: int
     time_ns: int

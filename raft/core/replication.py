@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .entry import Entry, new_tuple
+from .entry import Entry
 from .events import Accepted, EntriesRead, Propose, ReadEntries, Refused, Role
 from .install_snapshot import send_chunk, send_snapshot
 from .log import ENTRIES_PER_MESSAGE_MAX
@@ -21,7 +21,7 @@ def handle_propose(state: RaftState, event: Propose) -> None:
     term = state.current_term
     first = state.log.last_index + 1
     state.append_entries(
-        [new_tuple(Entry, (at, term, kind, time_ns, data)) for at, (kind, data) in enumerate(event.proposals, first)]
+        [Entry(at, term, kind, time_ns, data) for at, (kind, data) in enumerate(event.proposals, first)]
     )
     size = sum([len(data) for _, data in event.proposals])
     state.uncommitted.append((state.log.last_index, size))

@@ -20,6 +20,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from msgspec.structs import astuple
+
 from ...base.drills import DRILL_ORIGIN, is_drill
 from ...base.errors import ConfigurationError, StorageError
 from ...base.logs import get_logger
@@ -66,7 +68,7 @@ class Recovering(NamedTuple):
     """The configuration entry to append."""
 
     def body(self) -> dict[str, Any]:
-        return {"incarnation": self.incarnation, "entry": list(self.entry)}
+        return {"incarnation": self.incarnation, "entry": list(astuple(self.entry))}
 
     @classmethod
     def read(cls, disk: Disk, root: Path) -> Recovering | None:

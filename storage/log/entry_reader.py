@@ -172,7 +172,7 @@ class EntryReader:
                         continue
                     if row[0] != index:
                         raise corrupt(path, offset, index, f"entry {row[0]} is there")
-                    yield Entry._make(row)
+                    yield Entry(*row)
                     if index == last:
                         return
                     index += 1

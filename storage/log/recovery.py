@@ -218,9 +218,8 @@ class Replay:
         made: list[Entry] = []
         index = self.tracker.last_index
         term = self.tracker.last_term
-        make = Entry._make
         for row in rows:
-            entry = make(row)
+            entry = Entry(*row)
             index += 1
             if not (
                 type(entry.index) is int

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from fencepost.jepsen.rigs.cluster.evidence import EffectRow, Evidence, FenceSample, ResourceRecord
 from fencepost.jepsen.rigs.cluster.judge import AUDIT, LOGS, ONCE, judge
@@ -58,7 +59,7 @@ def stale_repeat_let_in(evidence: Evidence) -> Evidence:
     for place, entry in enumerate(entries):
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
         if isinstance(made, Outcome) and made.rows[0].index == INDEXES["c"]:
-            entries[place] = entry._replace(data=encode(made._replace(token=FIRST)))
+            entries[place] = structs.replace(entry, data=encode(made._replace(token=FIRST)))
     return replace(evidence, entries=entries)
 
 
@@ -151,7 +152,7 @@ def other_result_on_record(evidence: Evidence) -> Evidence:
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
         if isinstance(made, Outcome) and made.rows[0].index == INDEXES["b"]:
             told = made._replace(rows=[made.rows[0]._replace(result=b'{"rows":0}')])
-            entries[place] = entry._replace(data=encode(told))
+            entries[place] = structs.replace(entry, data=encode(told))
     return replace(evidence, entries=entries)
 
 

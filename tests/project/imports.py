@@ -52,7 +52,8 @@ STATE_MAY_USE = CORE_MAY_USE | {
     *("bisect", "functools", "heapq", "itertools", "math", "operator", "struct"),
 }
 PURE = {
-    **dict.fromkeys(("raft.core", "base.errors", "base.token", "base.units"), CORE_MAY_USE),
+    **dict.fromkeys(("base.errors", "base.token", "base.units"), CORE_MAY_USE),
+    "raft.core": CORE_MAY_USE | {"msgspec"},
     "outbox.state": STATE_MAY_USE,
     "base.values": STATE_MAY_USE | {"contextlib", "decimal", "re", "shlex"},
 }

@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from ....base.errors import ProposalRejected
 from ....raft.core.entry import Entry
 from ....runtime.embedding.protocols import ApplyContext
@@ -63,4 +65,4 @@ def decode_rows(chunks: Iterable[bytes]) -> list[Row]:
 def enveloped(entry: Entry) -> Entry:
     """Turn a plain proposal for the registers into a command without an id."""
     is_plain = entry.data.startswith(FOR_REGISTERS)
-    return entry._replace(data=journal_entry("", entry.data.decode())) if is_plain else entry
+    return replace(entry, data=journal_entry("", entry.data.decode())) if is_plain else entry

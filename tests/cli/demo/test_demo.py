@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from fencepost.base.errors import CheckFailed
 from fencepost.base.token import FencingToken
@@ -231,7 +232,7 @@ def test_the_demo_fails_if_a_submission_got_no_answer(evidence: Evidence) -> Non
 def test_the_demo_fails_if_the_raft_logs_of_two_nodes_disagree(evidence: Evidence) -> None:
     log = evidence.logs["n2"]
     entries = [*log.entries]
-    entries[7] = entries[7]._replace(data=b"other")
+    entries[7] = structs.replace(entries[7], data=b"other")
     wrong = _wrong(replace(evidence, logs={**evidence.logs, "n2": log._replace(entries=entries)}))
     assert "disagree about the committed entry 8" in wrong
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants import PropertyViolated, all_properties, final_scan, properties_of
@@ -54,7 +55,7 @@ def lag(it: Scene) -> None:
 
 def differ(it: Scene) -> None:
     entries = it.follower.raft.log._entries
-    entries[3] = entries[3]._replace(data=b"other")
+    entries[3] = replace(entries[3], data=b"other")
 
 
 def leave_a_job(it: Scene) -> None:
@@ -88,7 +89,7 @@ def do_it_twice(it: Scene) -> None:
     entry = next(entry for entry in it.ledger.committed if b"write" in entry.data)
     place = next(place for place, other in enumerate(it.ledger.committed) if b"first at naked" in other.data)
     for log in (it.ledger.committed, *(node.raft.log._entries for node in it.ledger.nodes.values())):
-        log[place] = entry._replace(index=log[place].index)
+        log[place] = replace(entry, index=log[place].index)
     # Disable the property checkers, which would otherwise report the violation before the history check does.
     it.properties._hooks["finished"].clear()
 

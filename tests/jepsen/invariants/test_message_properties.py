@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.jepsen.invariants import DiskFate
 from fencepost.jepsen.invariants.raft.authority import Authority
@@ -72,7 +73,7 @@ def test_acknowledgement_must_match_leaders_log() -> None:
         answer = AppendEntriesResponse(1, True, end, 0, 0, 0)
         it.properties.on_sent(it.follower.name, it.leader.name, answer)
         it.follower.vouched_term = 0
-        it.follower.disk.entries[-1] = it.follower.disk.entries[-1]._replace(term=0)
+        it.follower.disk.entries[-1] = replace(it.follower.disk.entries[-1], term=0)
         with it.breaks(DurableBeforeSaid, f"acknowledges index {end} .*is of term 1.*has term 0 there"):
             it.properties.on_sent(it.follower.name, it.leader.name, answer)
 

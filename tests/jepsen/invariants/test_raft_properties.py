@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.jepsen.invariants import DiskFate
 from fencepost.jepsen.invariants.property import Property
@@ -55,7 +56,7 @@ def test_violation_of_leader_completeness_is_found_at_an_election() -> None:
         with it.breaks(LeaderCompleteness, f"leads term 99 without .*index={lost.index}.*it has None there"):
             it.of(LeaderCompleteness).elected(it.follower, later)
         it.of(LeaderCompleteness).elected(it.follower, earlier)
-        it.follower.asked.entries.append(lost._replace(data=b"another"))
+        it.follower.asked.entries.append(replace(lost, data=b"another"))
         with it.breaks(LeaderCompleteness, f"leads term 99 without .*index={lost.index}.*another"):
             it.of(LeaderCompleteness).elected(it.follower, later)
 
@@ -79,8 +80,8 @@ def test_violation_of_log_matching_is_found_in_written_entries() -> None:
         known = it.leader.asked.entries[-1]
         it.of(LogMatching).wrote(it.follower, persist([known]), it.before())
         with it.breaks(LogMatching, f"{it.follower} holds .*another.* elsewhere it is"):
-            it.of(LogMatching).wrote(it.follower, persist([known._replace(data=b"another")]), it.before())
-        it.follower.asked.entries[-2] = it.follower.asked.entries[-2]._replace(term=77)
+            it.of(LogMatching).wrote(it.follower, persist([replace(known, data=b"another")]), it.before())
+        it.follower.asked.entries[-2] = replace(it.follower.asked.entries[-2], term=77)
         with it.breaks(LogMatching, "after term 77"):
             it.of(LogMatching).wrote(it.follower, persist([known]), it.before())
 
@@ -121,12 +122,12 @@ def test_violation_of_state_machine_safety_is_found() -> None:
         own, entry = it.of(StateMachineSafety), it.leader.asked.entries[-1]
         own.applied(it.follower, [entry], [None])
         with it.breaks(StateMachineSafety, f"{it.follower} has applied .*other.*, and what is committed there is"):
-            own.applied(it.follower, [entry._replace(data=b"other")], [None])
+            own.applied(it.follower, [replace(entry, data=b"other")], [None])
         with it.breaks(StateMachineSafety, "has applied .*and what is committed there is None"):
             own.applied(it.follower, [it.next_entry()], [None])
         before = it.before(it.follower)._replace(commit_index=0)
         own.committed(it.follower, before)
-        it.follower.asked.entries[-1] = entry._replace(data=b"other")
+        it.follower.asked.entries[-1] = replace(entry, data=b"other")
         with it.breaks(StateMachineSafety, "has committed .*other.* where .* was committed before"):
             own.committed(it.follower, before)
         wrong = Snapshot(entry.index, 44, 0, it.follower.raft.configuration, 0)
@@ -144,7 +145,7 @@ def test_commit_needs_durable_quorum_of_active_configuration() -> None:
         it.leader.disk.entries.append(entry)
         with it.breaks(CommittedByQuorum, rf"with durable copies on \['{it.leader.name}'\] only.* voters n1, n2, n3"):
             own.first_committed(it.leader, [entry], it.before())
-        it.follower.disk.entries.append(entry._replace(term=8))
+        it.follower.disk.entries.append(replace(entry, term=8))
         with it.breaks(CommittedByQuorum, "is not a majority"):
             own.first_committed(it.leader, [entry], it.before())
         it.follower.disk.entries[-1] = entry
@@ -253,7 +254,7 @@ def test_entries_are_applied_without_gaps() -> None:
         own.applied(it.follower, [entry], [None])
         for index in (applied, applied + 2):
             with it.breaks(Monotone, f"applied index {index} where {applied + 1} was next"):
-                own.applied(it.follower, [entry._replace(index=index)], [None])
+                own.applied(it.follower, [replace(entry, index=index)], [None])
         with it.breaks(Monotone, f"went back from index {applied} to a snapshot of 1"):
             own.restored(it.follower, Snapshot(1, 1, 0, it.follower.raft.configuration, 0))
 
@@ -282,7 +283,7 @@ def test_restart_must_recover_durable_state(what: str, says: str) -> None:
     with scene() as it:
         own, node = it.of(Monotone), it.follower
         node.disk_before = node.disk.copy()
-        first, second = it.next_entry(), it.next_entry()._replace(index=it.next_entry().index + 1)
+        first, second = it.next_entry(), replace(it.next_entry(), index=it.next_entry().index + 1)
         node.pending.extend([persist([first]), persist([second])])
         own.started(node)
         node.disk.take(node.pending[0])
@@ -293,14 +294,14 @@ def test_restart_must_recover_durable_state(what: str, says: str) -> None:
             case "shorter":
                 del node.disk.entries[-2:]
             case "other":
-                node.disk.entries[1] = node.disk.entries[1]._replace(data=b"rot")
+                node.disk.entries[1] = replace(node.disk.entries[1], data=b"rot")
             case "gone":
                 del node.disk.entries[:2]
                 node.disk.previous_index = 2
             case "commit":
                 node.disk.commit_index = 0
             case "too much":
-                node.disk.entries += [second, second._replace(index=second.index + 1)]
+                node.disk.entries += [second, replace(second, index=second.index + 1)]
         with it.breaks(Monotone, f"{node} (started|did not recover).*{says}"):
             own.started(node)
 

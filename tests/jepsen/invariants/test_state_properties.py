@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants.outbox.activation_barrier import ActivationBarrier
@@ -42,7 +43,7 @@ def test_leader_that_appends_a_second_uncommitted_membership_change_is_found() -
         configuration = raft.configuration._replace(learners=("n7",))
         first = configured(it, configuration)
         own.wrote(it.leader, persist([first]), it.before())
-        second = first._replace(index=first.index + 1)
+        second = replace(first, index=first.index + 1)
         it.leader.asked.take(persist([second]))
         with it.breaks(OneChangeInFlight, f"at {second.index}, and the one at {first.index} is not committed"):
             own.wrote(it.leader, persist([second]), it.before())
@@ -250,7 +251,7 @@ def test_acknowledged_entry_must_reach_later_leaders_and_all_nodes() -> None:
         own.finished()
         index = max(own.promises)
         image = it.follower.asked
-        image.entries[index - 1] = image.entries[index - 1]._replace(data=b"")
+        image.entries[index - 1] = replace(image.entries[index - 1], data=b"")
         with it.breaks(Acknowledged, f"{it.follower} leads term 2 without index {index}: n./1 told c"):
             own.elected(it.follower, later)
         # A newly elected leader must hold only the entries that were committed in terms before its own.

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from fencepost.jepsen.invariants.observed import ObservedNode
 from fencepost.jepsen.invariants.watch import is_settled, state_of, watched
@@ -200,7 +201,7 @@ def test_any_state_change_gets_full_check(role: str) -> None:
 def test_log_change_without_write_gets_full_check() -> None:
     with scene() as it:
         log, last = it.follower.raft.log, it.follower.raft.log.last_index
-        other = it.next_entry()._replace(index=last)
+        other = structs.replace(it.next_entry(), index=last)
         out = StepProbe(it.follower)
         assert out.step(Tick(0), Actions(), lambda: log.append([it.next_entry()]))
         assert out.step(Tick(0), Actions(), lambda: log.truncate_from(last + 1))

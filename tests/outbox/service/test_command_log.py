@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from fencepost.base.token import FencingToken
@@ -104,7 +105,7 @@ def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
     loop, command = Loop(), ended()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
-        log.commands_changed(changes_of([END._replace(index=7), END], [[command], [command]]))
+        log.commands_changed(changes_of([replace(END, index=7), END], [[command], [command]]))
         loop.turns()
     assert len(events(logs)) == 1
 

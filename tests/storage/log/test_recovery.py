@@ -8,6 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 import structlog
+from msgspec.structs import astuple
 
 from fencepost.base.errors import StorageCorrupt
 from fencepost.jepsen.sim.files.disk import SimDisk
@@ -42,7 +43,7 @@ def write(
 def replay(*bodies: object, kind: RecordType = RecordType.WRITES) -> Replay:
     made = Replay()
     for offset, body in enumerate(bodies):
-        made.apply(PATH, Record(offset, kind, msgpack.packb(body), offset + 1))
+        made.apply(PATH, Record(offset, kind, msgpack.packb(body, default=astuple), offset + 1))
     return made
 
 
@@ -111,7 +112,7 @@ def test_replay_can_start_after_a_compacted_prefix() -> None:
     found = Replay(LogState(HardState(3, "n2"), 10, 2, 8), number=4)
     assert found.next_index == 11
     rows = [write(entries(11, 13, term=3), commit_index=11), write(entries(13, 13, term=4), truncate_from=13)]
-    found.apply(PATH, Record(0, RecordType.WRITES, msgpack.packb(rows), 1))
+    found.apply(PATH, Record(0, RecordType.WRITES, msgpack.packb(rows, default=astuple), 1))
     assert found.entries == [*entries(11, 12, term=3), *entries(13, 13, term=4)]
     assert (found.tracker.previous_index, found.tracker.previous_term) == (10, 2)
     assert found.start_state() == HardState(5, "")

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.jepsen.sim.files.disk import SimDisk
@@ -275,7 +276,7 @@ def test_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[
     disk, data, _starts = running
     again = damaged(disk, data)
     with opened(again) as log:
-        parcel = entries(SYNCED + 2, SYNCED + 2)[0]._replace(data=data + records.MAGIC * 1000 + data)
+        parcel = replace(entries(SYNCED + 2, SYNCED + 2)[0], data=data + records.MAGIC * 1000 + data)
         log.wait(log.write([parcel]))
         left = again.after_kill()
     content = left.read(ROOT / FIRST).rstrip(b"\0")

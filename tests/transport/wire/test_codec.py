@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from fencepost.base.errors import FencepostError, FrameInvalid, NoLeader, Outcome, TransportError, all_errors
 from fencepost.raft.core.configuration import Configuration
@@ -158,10 +159,10 @@ def test_oversized_chunk_is_not_sent() -> None:
 
 def test_a_message_that_is_larger_than_a_frame_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(codec, "BODY_BYTES_MAX", 1000)
-    fits = AppendEntries(3, 6, 2, 5, 1, [ENTRIES[0]._replace(data=b"x" * 900)])
+    fits = AppendEntries(3, 6, 2, 5, 1, [replace(ENTRIES[0], data=b"x" * 900)])
     assert codec.encode_message(fits)
     with pytest.raises(TransportError, match="limit is 1000 bytes"):
-        codec.encode_message(AppendEntries(3, 6, 2, 5, 1, [ENTRIES[0]._replace(data=b"x" * 1000)]))
+        codec.encode_message(AppendEntries(3, 6, 2, 5, 1, [replace(ENTRIES[0], data=b"x" * 1000)]))
 
 
 def test_an_unknown_type_is_refused_with_a_next_step() -> None:
