@@ -34,6 +34,9 @@ joiners that other scripts need, and does not depend on the Unicode version."""
 Path = tuple[str | int, ...]
 
 _INTEGER_LIMIT = 10**DIGITS_MAX
+_CONTAINERS, _SETS = (dict, list, tuple), (set, frozenset)  # A union with ``|`` would be built anew in each call.
+_COLLECTIONS = _CONTAINERS + _SETS
+_SMALL = 1 << 64
 _TOO_DEEP = f"the value is nested too deeply (the limit is {DEPTH_MAX} levels)"
 
 
@@ -211,7 +214,10 @@ def _plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
     except (TypeError, ValueError) as error:
         raise InvalidValue(str(error)) from None
     _check(value)
-    return value, list(_sets(source, value, ()))
+    sets: list[list[Any]] = []
+    if isinstance(value, _CONTAINERS):
+        _find_sets(source, value, (), sets)
+    return value, sets
 
 
 def _with_plain_keys(value: Any) -> Any:
@@ -274,13 +280,13 @@ class _Refused:
 
 
 def _check(value: Any, path: Path = ()) -> None:
-    if isinstance(value, dict | list | tuple):
+    if isinstance(value, _CONTAINERS):
         if len(path) >= DEPTH_MAX:
             raise InvalidValue(_TOO_DEEP)
         for key, each in value.items() if isinstance(value, dict) else enumerate(value):
             if type(key) is str and not key.isascii():
                 _check(key, path)
-            if type(each) is not str or not each.isascii():
+            if not (each.isascii() if type(each) is str else type(each) is int and -_SMALL < each < _SMALL):
                 _check(each, (*path, key))
     elif isinstance(value, int):
         if abs(value) >= _INTEGER_LIMIT:
@@ -290,7 +296,7 @@ def _check(value: Any, path: Path = ()) -> None:
             value.encode()
         except UnicodeEncodeError:
             raise InvalidValue(f"{_cut(value)!r} has a lone surrogate, which is not valid text", path) from None
-    elif isinstance(value, float | Decimal) and not math.isfinite(value):
+    elif isinstance(value, (float, Decimal)) and not math.isfinite(value):
         raise InvalidValue(f"{json.dumps(float(value))} is not a JSON number", path)
     elif isinstance(value, _Refused):
         raise InvalidValue(value.problem, path)
@@ -306,26 +312,26 @@ def _check_depth(value: Any) -> None:
         raise InvalidValue(_TOO_DEEP)
 
 
-def _sets(source: Any, value: Any, path: Path) -> Iterator[list[Any]]:
-    """Yield the lists in ``value`` that were converted from sets in ``source``, by walking both side by side."""
-    if not isinstance(value, dict | list | tuple) or is_model(type(source)):  # A model's sets are sorted already.
-        return
-    keys = list(value) if isinstance(value, dict) else range(len(value))
-    if isinstance(source, dict | list | tuple | set | frozenset):
-        if len(source) != len(value):
-            raise InvalidValue("two keys become the same string", path)
-        # Use dict.values to get the order that msgspec used, which ignores any order that a dict subclass keeps.
-        children = list(dict.values(source) if isinstance(source, dict) else source)
-    elif isinstance(source, msgspec.Struct):
-        fields = {field: getattr(source, name) for field, name in _field_names(source, isinstance(value, dict))}
-        children = [fields.get(key) for key in keys]
-    else:
-        children = [getattr(source, str(key), None) for key in keys]
-    for key, child in zip(keys, children, strict=True):
-        if isinstance(value[key], dict | list | tuple):
-            yield from _sets(child, value[key], (*path, key))
-    if isinstance(source, set | frozenset) and isinstance(value, list):
-        yield value
+def _find_sets(source: Any, value: Any, path: Path, found: list[list[Any]]) -> None:
+    """Add the lists in ``value`` that were converted from sets in ``source``, by walking both side by side."""
+    members = value.items() if isinstance(value, dict) else enumerate(value)
+    nested = [key for key, each in members if isinstance(each, _CONTAINERS)]
+    is_collection = isinstance(source, _COLLECTIONS)
+    if is_collection and len(source) != len(value) and not is_model(type(source)):
+        raise InvalidValue("two keys become the same string", path)
+    if nested and not is_model(type(source)):  # A model's sets are sorted already.
+        if is_collection:
+            # Use dict.values to get the order that msgspec used, which ignores any order that a dict subclass keeps.
+            keys = value if isinstance(value, dict) else range(len(value))
+            children = dict(zip(keys, dict.values(source) if isinstance(source, dict) else source, strict=True))
+        elif isinstance(source, msgspec.Struct):
+            children = {field: getattr(source, name) for field, name in _field_names(source, isinstance(value, dict))}
+        else:
+            children = {key: getattr(source, str(key), None) for key in nested}
+        for key in nested:
+            _find_sets(children.get(key), value[key], (*path, key), found)
+    if isinstance(source, _SETS) and isinstance(value, list):
+        found.append(value)
 
 
 def _field_names(struct: Any, by_name: bool) -> Iterator[tuple[str | int, str]]:
