@@ -257,8 +257,8 @@ def _doubt(command: CommandRecord) -> str:
 def _answer_about(
     request_id: int, command: CommandRecord, replayed: bool, status: int, code: str, detail: str
 ) -> Answer:
-    index, term, state = command.index, command.term, command.state.value
-    return Answer(request_id, int(status), index, term, replayed, state, b"", code, detail)
+    index, term, state = command.index, command.term, _STATE_NAMES[command.state]
+    return new_tuple(Answer, (request_id, int(status), index, term, replayed, state, b"", code, detail))
 
 
 def _unknown_answer(request_id: int, command: CommandRecord, replayed: bool, why: str) -> Answer:

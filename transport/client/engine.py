@@ -162,7 +162,13 @@ class Engine:
         proposals: list[tuple[int, bytes]] = []
         size, room = 0, ORDERED_MAX
         for at, first in enumerate(waiting):
-            for request in (first,) if first.lane is None else self._lanes.run(first, room, link.supported_level):
+            run = (first,) if first.lane is None else self._lanes.run(first, link.supported_level)
+            # A lane is not cut to fill a frame, because its rest would have to wait for that frame's commit.
+            if size >= BATCH_BYTES_MAX or (first.lane is not None and len(run) > room):
+                self._waiting = waiting[at:] + self._waiting
+                self.may_send()  # This checks for backpressure between frames.
+                break
+            for request in run:
                 if request.lane is not None:
                     room -= 1
                     if error := self._lanes.obstacle(request):
@@ -186,11 +192,6 @@ class Engine:
                     wait = DONE_WITH_NOTICE if link.supported_level >= NOTICE_LEVEL else _UNTIL_COMMITTED
                     submits.append((request.request_id, wait, request.data))
                 size += len(request.data)
-            if size >= BATCH_BYTES_MAX or not room:
-                # Split large batches, checking for backpressure between frames.
-                self._waiting = waiting[at + 1 :] + self._waiting
-                self.may_send()
-                break
         link.outstanding += len(submits) + len(proposals)
         if submits:
             link.write(encode_submit(submits))
@@ -270,9 +271,8 @@ class Engine:
                 self._forget(request)
                 first = first or request
                 if not request.future.done():
-                    request.future.set_result(
-                        answer if request.replayed is None else answer._replace(replayed=request.replayed)
-                    )
+                    differs = request.replayed is not None and request.replayed != answer.replayed
+                    request.future.set_result(answer._replace(replayed=not answer.replayed) if differs else answer)
         if first is not None:
             now = self._now()
             self.search.executed_by(link.endpoint, now)

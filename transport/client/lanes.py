@@ -39,7 +39,8 @@ class Lanes:
     def join(self, request: Request, lane: Lane) -> bool:
         """Add a request to the end of its lane. Returns whether it is the first."""
         request.lane = lane
-        requests = self._lanes.setdefault(lane, OrderedDict())  # A dict gets slow when its first items are deleted.
+        if (requests := self._lanes.get(lane)) is None:
+            requests = self._lanes[lane] = OrderedDict()  # A dict gets slow when its first items are deleted.
         requests[request.request_id] = request
         return len(requests) == 1
 
@@ -47,11 +48,10 @@ class Lanes:
         """The first request of this one's lane, which is the request itself if it waits for no other."""
         return request if request.lane is None else next(iter(self._lanes[request.lane].values()))
 
-    def run(self, first: Request, room: int, supported_level: int) -> list[Request]:
-        """The first request of a lane, with those that may follow it in a frame that has ``room`` for so many."""
+    def run(self, first: Request, supported_level: int) -> list[Request]:
+        """The first request of a lane, with those that may follow it in its frame."""
         assert first.lane is not None
-        if self.strict and supported_level < ORDERED_LEVEL:
-            room = 1
+        room = 1 if self.strict and supported_level < ORDERED_LEVEL else ORDERED_MAX
         return list(takewhile(lambda each: each.link is None, islice(self._lanes[first.lane].values(), room)))
 
     def failed(self, request: Request, error: FencepostError) -> None:
@@ -72,8 +72,9 @@ class Lanes:
     def leave(self, request: Request) -> Request | None:
         """Remove a request from its lane. Returns the request that becomes the first in its place, if any."""
         assert request.lane is not None
-        lane, was_first = request.lane, self.first(request) is request
-        requests, request.lane = self._lanes[lane], None
+        lane, request.lane = request.lane, None
+        requests = self._lanes[lane]
+        was_first = next(iter(requests)) == request.request_id
         del requests[request.request_id]
         if not requests:
             del self._lanes[lane]

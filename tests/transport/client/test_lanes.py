@@ -124,8 +124,14 @@ async def test_an_older_node_gets_one_command_of_a_strict_lane_at_a_time(older_n
 
 async def test_a_frame_has_no_more_commands_with_a_lane_than_a_node_keeps_in_order():
     async with FakeNode() as node, client_of(node.address) as client:
-        await asyncio.gather(*(client.submit(step(number, "abc"[number % 3])) for number in range(600)))
+        await asyncio.gather(*(client.submit(step(number, "abc"[number % 3])) for number in range(900)))
     assert max(map(len, node.frames)) == LANE_READS_MAX
+
+
+async def test_a_lane_is_not_cut_to_fill_a_frame():
+    async with FakeNode() as node, client_of(node.address) as client:
+        await asyncio.gather(*(client.submit(step(number, "abc"[number % 3])) for number in range(300)))
+    assert list(map(len, node.frames)) == [200, 100]
 
 
 @pytest.mark.parametrize(("script", "error"), [(BUSY, Busy), (silent, OutcomeUnknown)])
