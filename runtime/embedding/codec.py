@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -64,6 +65,11 @@ class MsgpackCodec(Generic[T]):
     def decode(self, data: bytes) -> T:
         value: T = self._decoder.decode(data)
         return value
+
+
+def decoder_of(codec: Codec[T]) -> Callable[[bytes], T]:
+    """``codec.decode``, with one call less where that makes no difference."""
+    return codec._decoder.decode if isinstance(codec, MsgpackCodec) and type(codec) is MsgpackCodec else codec.decode
 
 
 def _dump_model(value: object) -> object:

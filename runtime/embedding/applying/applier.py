@@ -17,7 +17,7 @@ from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
 from ....raft.node.apply.verdicts import Abandoned, Scan
-from ..codec import Codec, dropped_fields, fields_of
+from ..codec import Codec, decoder_of, dropped_fields, fields_of
 from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
 from .envelope import (
@@ -113,7 +113,7 @@ class ProposalApplier(Generic[C, R]):
         self.rejects = True
         """Whether :class:`ProposalRejected` is an answer, and not a failure."""
         self._takes_context = takes_context(machine)
-        self.commands = commands
+        self.commands, self._decode = commands, decoder_of(commands)
         self.program = Program(machine, commands, results, policy)
         self._results = results
         self.ids = Ids()
@@ -296,7 +296,8 @@ class ProposalApplier(Generic[C, R]):
             if hasattr(self._machine, "migrate"):
                 context = self._context(entry, version)._continuing(self.enqueued)
                 self._machine.migrate(context)
-                self._take_enqueued(context)
+                if enqueued := context._close():
+                    self._take(enqueued)
         except self._disk_errors as error:
             _name_entry(error, f"in the migration to version {version}")
             raise
@@ -313,9 +314,8 @@ class ProposalApplier(Generic[C, R]):
             context.__dict__["rules"] = self.orders.rules
         return context
 
-    def _take_enqueued(self, context: ApplyContext) -> None:
-        enqueued = context._close()
-        self.enqueued = () if enqueued and self.orders.is_silent(context.index) else enqueued
+    def _take(self, enqueued: Sequence[Enqueued]) -> None:
+        self.enqueued = () if self.orders.is_silent(enqueued[0].index) else enqueued
 
     def _apply(self, entry: Entry, envelope: Envelope, recalled: Executed | None) -> Executed:
         orders = self.orders
@@ -334,7 +334,7 @@ class ProposalApplier(Generic[C, R]):
     def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
         is_clean = True
         try:
-            command = self.commands.decode(envelope.command)
+            command = self._decode(envelope.command)
             may_warn = self._has_fields and not self.orders.rules and entry.time_ns >= self._warn_at_ns
             if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
@@ -345,7 +345,8 @@ class ProposalApplier(Generic[C, R]):
                 if type(envelope) is Delivery:
                     context.__dict__["origin"] = envelope.origin
                 result = self._machine.apply(context, command)
-                self._take_enqueued(context)
+                if enqueued := context._close():
+                    self._take(enqueued)
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
         except self._disk_errors as error:
@@ -363,7 +364,8 @@ class ProposalApplier(Generic[C, R]):
             self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
             names = encode_names(self.enqueued)
         try:
-            data = own_bytes(self._results.encode(result))
+            if type(data := self._results.encode(result)) is not bytes:
+                data = own_bytes(data)
         except Exception as error:  # The command is already applied and cannot be undone.
             _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"

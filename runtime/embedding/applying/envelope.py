@@ -136,10 +136,10 @@ def decode_envelope(data: bytes) -> Envelope | None:
     if data[:4] != _HEAD:
         return None
     try:
-        return _envelopes.decode(memoryview(data)[4:])
+        return _envelopes.decode(data[4:])
     except (msgspec.DecodeError, UnicodeDecodeError):
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
-            return _deliveries.decode(memoryview(data)[4:])
+            return _deliveries.decode(data[4:])
         return None
 
 
@@ -195,6 +195,6 @@ def decode_result(data: bytes) -> ApplyResult:
     if data[:1] != _RESULT_HEAD:
         raise TransportError("the node that answered has no compatible embedded state machine")
     try:
-        return _results.decode(memoryview(data)[1:])
+        return _results.decode(data[1:])
     except msgspec.DecodeError as error:
         raise TransportError(f"cannot decode the response: {error}") from error

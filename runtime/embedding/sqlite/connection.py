@@ -9,6 +9,7 @@ from __future__ import annotations
 import sqlite3
 import weakref
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
@@ -49,14 +50,14 @@ class Savepoint(NamedTuple):
 
 def _fetching(fetch: Callable[..., Any]) -> Any:
     def guarded(self: Cursor, *arguments: Any, **named: Any) -> Any:
-        if self.connection.is_interrupted:
-            self.connection.fail(sqlite3.OperationalError(), self.sql)
+        if (db := self.connection).is_interrupted:
+            db.fail(sqlite3.OperationalError(), self.sql)
         try:
-            rows = fetch(self, *arguments, **named)
+            rows = fetch(self, *arguments, **named) if arguments or named else fetch(self)
         except (sqlite3.Error, MemoryError) as error:
-            self.connection.fail(error, self.sql)
-        if (fault := self.connection.fault) is not None:
-            raise fault
+            db.fail(error, self.sql)
+        if db.fault is not None:
+            raise db.fault
         return rows
 
     return guarded
@@ -76,7 +77,7 @@ class Cursor(sqlite3.Cursor):
 
     def executemany(self, sql: str, parameters: Any, /) -> Cursor:
         try:
-            return self.connection.run(sqlite3.Cursor.executemany, self, sql, parameters)
+            return self.connection.run(sqlite3.Cursor.executemany, self, sql, self.connection.each_of(parameters))
         finally:
             self.sql = ""
 
@@ -123,6 +124,10 @@ class Connection(sqlite3.Connection):
         self.fault: Exception | None = None
         """Why the whole loan has failed, even if the application catches the error."""
         self.numbers = count()
+        self.row_sum = self.kept_row_sum = 0
+        """The sum of the hashes of the rows written (``written.py``), and what is left of it if the statement fails."""
+        self._lacks_rowid = False
+        """Whether SQLite's last rowid is known to be ``NO_ROWID``."""
         self._own_cursor = _new_cursor(self)
         self.own = self._own_cursor.execute
         """Runs one of fencepost's statements. The caller must fetch all of its rows."""
@@ -184,22 +189,30 @@ class Connection(sqlite3.Connection):
         if not self.is_lent:
             raise self.failure or refused("keeping the connection", "use it only in the function that was given it")
         cursor.sql, cursor.own_rowid, has_ended = sql, False, False
+        self.kept_row_sum, lacked_rowid, self._lacks_rowid = self.row_sum, self._lacks_rowid, False
         try:
             if (verb := self._checked.get(sql) or self._check(sql)) in ROW_VERBS:
-                own_rowid = verb is _HIDES_INSERTS and self._forget_rowid()
+                own_rowid = verb is _HIDES_INSERTS and (lacked_rowid or self._forget_rowid())
                 method(cursor, sql, parameters)
                 cursor.own_rowid = own_rowid
                 has_ended = method is _execute and cursor.description is None
             else:
-                self._run_other(verb, sql, lambda: method(cursor, sql, parameters))
-        except (sqlite3.Error, OverflowError, UnicodeError, MemoryError) as error:
-            self.fail(error, sql)
+                self._run_other(verb, sql, partial(method, cursor, sql, parameters))
+        except BaseException as error:
+            self.row_sum = self.kept_row_sum
+            if isinstance(error, sqlite3.Error | OverflowError | UnicodeError | MemoryError):
+                self.fail(error, sql)
+            raise
         finally:
             if not has_ended:  # The cursor still holds its statement.
                 self._cursors.add(weakref.ref(cursor, self._cursors.discard))
         if self.fault is not None:
             raise self.fault
         return cursor
+
+    def each_of(self, parameters: Any) -> Any:
+        """What ``executemany`` iterates over."""
+        return parameters
 
     def _check(self, sql: str) -> str:
         if (verb := checked_verb(sql)) in ROW_VERBS:

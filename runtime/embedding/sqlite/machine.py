@@ -27,6 +27,7 @@ from .rewriting import rewrite, rewritten_at
 from .space import blanked
 from .statements import check_syntax, checked_verb, fingerprint, split
 from .writer import Writer
+from .written import MODULUS
 
 C = TypeVar("C")
 R = TypeVar("R")
@@ -175,8 +176,9 @@ class SqliteMachine(DiskStateMachine[C, R]):
             database.empty_wal()
 
     def apply(self, context: ApplyContext, command: C) -> R:
+        db = self._database.writer
         try:
-            return self._database.writer.lend(context, self._annotated_apply, context, command)
+            return db.lend(context, self._annotated_apply, (db, context, command))
         except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError) as error:
             raise ProposalRejected(str(error)) from error
         except StateDamaged as error:
@@ -200,15 +202,15 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _take_step(self, db: Writer, context: ApplyContext) -> None:
         step = self._steps[context.version - 1]
         if isinstance(step, str):
-            db.lend(context, Writer.executescript, step)
+            db.lend(context, db.executescript, (step,))
         else:
-            db.lend(context, step, context)
+            db.lend(context, step, (db, context))
         with storage_errors("writing", self._path):
             db.own(_ADD_VERSION, (context.version, self._fingerprint(context.version)))
 
     def _written(self) -> int:
         """A 64-bit hash of the rows that the latest ``apply`` or ``migrate`` wrote, or 0 if there are none."""
-        return self._database.writer.written.hash()
+        return self._database.writer.row_sum % MODULUS
 
     def _scan(self, table: str, after: bytes) -> tuple[int, tuple[str, bytes] | None]:
         """A 64-bit hash of one slice, and the arguments for the next. A pass begins with ``("", b"")``."""

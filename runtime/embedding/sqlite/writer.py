@@ -11,7 +11,7 @@ from typing import Any, NoReturn, TypeVar
 from ..applying.program import RULES_VERSION
 from ..protocols import ApplyContext
 from . import dropping, timeless
-from .connection import NO_ROWID, OWN_PREFIX, ROW_VERBS, Connection, Cursor, Run, Savepoint
+from .connection import NO_ROWID, OWN_PREFIX, ROW_VERBS, Connection, Savepoint
 from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
@@ -20,7 +20,6 @@ from .temporary import TEMPORARY
 from .written import Written
 
 T = TypeVar("T")
-_execute_many = sqlite3.Cursor.executemany
 
 REJECTING = (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError)
 """The errors that are the answer to a command."""
@@ -98,21 +97,21 @@ class Writer(Connection):
         if not self.in_transaction:
             self._control("BEGIN IMMEDIATE")
 
-    def lend(self, context: ApplyContext, function: Callable[..., T], *arguments: Any) -> T:
-        """Call ``function(self, *arguments)`` in the batch, and undo its changes if it raises."""
-        written, functions = self.written, self._functions
-        written.total, self.refusal, self.fault = 0, None, None
+    def lend(self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+        """Call ``function(*arguments)`` in the batch, and undo its changes if it raises."""
+        functions = self._functions
+        self.row_sum, self.refusal, self.fault = 0, None, None
         if (rules := context.__dict__.get("rules", RULES_VERSION)) != self._rules:
             functions.follow_rules(has_now=rules >= 2)
             self._rules = rules
         if not self.in_transaction:
             self.begin()
-        self._control("SAVEPOINT command")
+        self._lacks_rowid = self._control("SAVEPOINT command").lastrowid == NO_ROWID and rules >= 2
         functions.time_ns, functions.used_time = context.time_ns, False
         self._context, self._changed_schema, self.is_lent = context, False, True
         try:
             try:
-                result = function(self, *arguments)
+                result = function(*arguments)
             finally:
                 fault = self.fault
                 self.take_back()
@@ -121,7 +120,7 @@ class Writer(Connection):
             if self._changed_schema and self.failure is None:
                 self._finish_schema()
         except BaseException:
-            written.total, written.is_behind = 0, False
+            self.row_sum, self.written.is_behind = 0, False
             self._control("ROLLBACK TO command")
             raise
         finally:
@@ -130,7 +129,7 @@ class Writer(Connection):
 
     def savepoint(self, name: str) -> Savepoint:
         self._control_within(f"SAVEPOINT {name}")
-        return Savepoint(name, self.written.total, len(self._context._enqueued() or ()))
+        return Savepoint(name, self.row_sum, len(self._context._enqueued() or ()))
 
     def release(self, savepoint: Savepoint) -> None:
         self._control_within(f"RELEASE {savepoint.name}")
@@ -139,7 +138,7 @@ class Writer(Connection):
         # SQLite would end them only if the batch has changed the schema, and batches differ between nodes.
         self._close_cursors()
         self._control_within(f"ROLLBACK TO {savepoint.name}")
-        self.written.total = savepoint.written
+        self.row_sum = savepoint.written
         del (self._context._enqueued() or [])[savepoint.enqueued :]
 
     def _control_within(self, sql: str) -> None:
@@ -161,16 +160,8 @@ class Writer(Connection):
         except (sqlite3.Error, MemoryError) as error:
             self.fail(error, "")
 
-    def run(self, method: Run, cursor: Cursor, sql: str, parameters: Any) -> Cursor:
-        written = self.written
-        written.kept = written.total
-        if method is _execute_many:
-            parameters = written.keeping(iter(parameters))
-        try:
-            return Connection.run(self, method, cursor, sql, parameters)
-        except BaseException:
-            written.total = written.kept
-            raise
+    def each_of(self, parameters: Any) -> Any:
+        return self.written.keeping(iter(parameters))
 
     def fail(self, error: Exception, sql: str) -> NoReturn:
         if (fault := _FAULTS.get(getattr(error, "sqlite_errorcode", 0))) and self.in_transaction:
@@ -178,11 +169,11 @@ class Writer(Connection):
             raise self.fault from error
         super().fail(error, sql)
 
-    def _control(self, sql: str) -> None:
+    def _control(self, sql: str) -> sqlite3.Cursor:
         if self.failure is not None:  # The application may have caught it.
             raise self.failure
         try:
-            self.own(sql)
+            return self.own(sql)
         except sqlite3.Error as error:
             raise self._local_failure(error) from error
 

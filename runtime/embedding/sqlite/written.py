@@ -24,6 +24,8 @@ VALUE_LENGTH_MAX = 4 << 20
 """A longer text or blob counts only by its length, because passing it to Python would copy it several times."""
 COLUMNS_PER_CALL = 48
 """Some builds of SQLite allow a function only 100 arguments."""
+MODULUS = 0xFFFFFFFFFFFFFFC5
+"""The hash is the sum modulo this, the largest prime of 64 bits."""
 
 _ADD, _FOLD = f"{OWN_PREFIX}_add", f"{OWN_PREFIX}_fold"
 _WATCHED = f"SELECT tbl_name FROM sqlite_temp_master WHERE name GLOB '{ROW_TRIGGERS}*'"
@@ -35,13 +37,10 @@ _WATCHED_SHADOWS = f"SELECT name FROM sqlite_master t WHERE name IN ({_WATCHED})
 
 
 class Written:
-    __slots__ = ("_db", "is_behind", "kept", "total")
+    __slots__ = ("_db", "is_behind")
 
     def __init__(self, db: Connection) -> None:
         self._db = db
-        self.total = 0
-        self.kept = 0
-        """The total before the running statement, whose rows SQLite takes back if it fails."""
         self.is_behind = False
         """Whether the triggers are those of an earlier schema."""
         sqlite3.Connection.create_function(db, _ADD, -1, self._add)
@@ -50,10 +49,7 @@ class Written:
     def _add(self, *values: object) -> None:
         # A CRC is linear, so in a plain sum the changes of two rows could cancel out. Those of cubes do not.
         seed = crc32c(encode(values)) + 0x9E3779B97F4A7C15
-        self.total += seed * seed * seed
-
-    def hash(self) -> int:
-        return self.total % 0xFFFFFFFFFFFFFFC5  # This is the largest prime of 64 bits.
+        self._db.row_sum += seed * seed * seed
 
     def keeping(self, parameters: Iterator[Any]) -> Iterator[Any]:
         """In ``executemany``, each set of parameters is a statement of its own."""
@@ -63,7 +59,7 @@ class Written:
             except StopIteration:
                 return
             finally:
-                self.kept = self.total
+                self._db.kept_row_sum = self._db.row_sum
             yield item
 
     # -- triggers -----------------------------------------------------------------------------------

@@ -74,7 +74,7 @@ class DiskState(Generic[C, R]):
         """Why nothing may use the files until a copy has replaced them. Any thread may set it."""
         self._forget_bookmarks()
         self._compares = False
-        self._batch: dict[int, Executed] = {}
+        self._batch, self._executed = Batch(0), dict[int, Executed]()
         self._last: Entry | None = None
         self._committing = threading.Lock()
         self._readers = SharedUse()
@@ -223,13 +223,13 @@ class DiskState(Generic[C, R]):
         return Batch(job.entries[0].index - 1)
 
     def _apply_batch(self, job: Job) -> Batch:
-        self._batch, self._last = {}, None
+        self._executed, self._last = {}, None
         self._compares = job.orders.votes and self.applier.program.compares
         first = job.entries[0].index
         if 0 <= (at := self.stored.index - first) < len(job.entries):
             self._check_entry(_position_of(job.entries[at]))
-        batch = Batch(job.entries[-1].index)
-        run_batch(self.applier, job, batch, partial(self._apply, batch), partial(self._scan, batch), 1)
+        batch = self._batch = Batch(job.entries[-1].index)
+        run_batch(self.applier, job, batch, self._apply, partial(self._scan, batch), 1)
         if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
         self._commit(job.snapshot_index, batch)
@@ -240,8 +240,8 @@ class DiskState(Generic[C, R]):
             )
         return batch
 
-    def _apply(self, batch: Batch, entry: Entry) -> bytes:
-        applier, index = self.applier, entry.index
+    def _apply(self, entry: Entry) -> bytes:
+        applier, batch, index = self.applier, self._batch, entry.index
         if index <= self.stored.index:
             return self._replay(entry, batch)
         result = applier.apply(entry)
@@ -251,7 +251,7 @@ class DiskState(Generic[C, R]):
             return result
         self._last, is_applied = entry, executed[0] == APPLIED or has_effect(executed)
         if applier.had_id or not is_applied:  # Nobody can ask for the result of a command without an id.
-            self._batch[index] = executed
+            self._executed[index] = executed
         if self._compares:
             batch.marks[index] = mark_of(is_applied, self._comparing._written(), executed[1], applier.enqueued)
         return result
@@ -282,7 +282,7 @@ class DiskState(Generic[C, R]):
         position = self.position = _position_of(last)
         if position.index > self.stored.index:
             applier, marks = self.applier, batch.marks if self._compares else None
-            fields = self._home, self.stored.index, position, applier.version, self._batch, batch.enqueued
+            fields = self._home, self.stored.index, position, applier.version, self._executed, batch.enqueued
             bookmark = encode_bookmark(Bookmark(*fields, marks, applier.program.build))
             with self._committing:
                 self._machine.commit(position.index, bookmark, min(snapshot_index + 1, position.index))

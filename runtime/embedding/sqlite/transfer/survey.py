@@ -140,7 +140,7 @@ class _Trial:
             db.execute(sql, parameters).fetchall()
 
         try:
-            self.stand_ins.retrying(lambda: self._writer.lend(self._context, run))
+            self.stand_ins.retrying(lambda: self._writer.lend(self._context, run, (self._writer,)))
         except sqlite3.Error as error:
             return error
         return None
@@ -165,7 +165,7 @@ class _Trial:
         for name, arguments in () if each.is_virtual else _calls(each):
             marks = ", ".join("?" * len(arguments))
             try:
-                self._writer.lend(self._context, Writer.execute, f"SELECT {quoted(name)}({marks})", arguments)
+                self._writer.lend(self._context, self._writer.execute, (f"SELECT {quoted(name)}({marks})", arguments))
             except sqlite3.NotSupportedError as error:
                 yield _about(each, error)
             except sqlite3.Error:

@@ -164,6 +164,15 @@ def test_lastrowid_never_comes_from_an_earlier_statement(machine, sql, rowid):
     assert batch(machine, add(5), lambda db: db.execute(sql).lastrowid)[1] == rowid
 
 
+def test_lastrowid_does_not_depend_on_whether_the_command_before_has_inserted(machine):
+    def upserts(*keys):
+        sql = "INSERT INTO t VALUES (?, 0) ON CONFLICT (k) DO UPDATE SET v = 1"
+        return lambda db: [db.execute(sql, (key,)).lastrowid for key in keys]
+
+    results = batch(machine, upserts(5), upserts(5), upserts(5), upserts(6, 6), upserts(5, 7), upserts(7))
+    assert results == [[5], [None], [None], [6, None], [None, 7], [None]]
+
+
 @pytest.mark.parametrize("rules", [0, 1])
 @pytest.mark.parametrize(
     ("command", "message"),
