@@ -1,6 +1,6 @@
 """Proposals and linearizable reads of embedded nodes, beside PySyncObj and etcd.
 
-    python -m benchmarks.embedded [--rounds 3] [--seconds 2] [--callers 64] [--json FILE]
+    python -m benchmarks.embedded [--rounds 3] [--seconds 2] [--callers 64] [--beside CHECKOUT] [--json FILE]
 
 Each system runs three processes on loopback, and is called on its leader and on a follower. Values have 200 bytes.
 fencepost and PySyncObj are called from inside a node's process. etcd is called by h2load over gRPC, so its figures
@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import statistics
 import sys
 import tempfile
@@ -35,6 +36,14 @@ Rates = dict[tuple[str, str], float]
 """Operations a second, by operation and by the role of the node that is called."""
 
 ROLES = ("leader", "follower")
+BESIDE_HELP = "a folder with another version of fencepost, to be measured in the same rounds"
+
+
+def checkout(text: str) -> Path:
+    """Without this check, a wrong path would measure the installed version against itself."""
+    if not Path(text, "src/fencepost/__init__.py").exists():
+        raise argparse.ArgumentTypeError(f"{text} has no src/fencepost")
+    return Path(text).resolve()
 
 
 async def ask(process: asyncio.subprocess.Process, *words: object, timeout_s: float = 120) -> Any:
@@ -44,13 +53,17 @@ async def ask(process: asyncio.subprocess.Process, *words: object, timeout_s: fl
     return json.loads(await asyncio.wait_for(process.stdout.readline(), timeout_s))
 
 
-async def measure_library(system: str, operations: list[str], callers: int, seconds: float) -> Rates:
+async def measure_library(
+    system: str, operations: list[str], callers: int, seconds: float, checkout: Path | None = None
+) -> Rates:
+    """With ``checkout``, the nodes import fencepost from there."""
+    environment = checkout and os.environ | {"PYTHONPATH": str(checkout / "src")}
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fencepost-bench-"))
         peers, nodes = free_peer_addresses(["n1", "n2", "n3"]), []
         for name in peers:
             command = (sys.executable, "-m", "benchmarks.embedded_node", system, name, json.dumps(peers), folder)
-            nodes.append(await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE))
+            nodes.append(await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, env=environment))
             stack.push_async_callback(nodes[-1].wait)
             stack.callback(nodes[-1].kill)
 
@@ -93,8 +106,10 @@ async def measure_etcd(callers: int, seconds: float) -> Rates:
     return rates
 
 
-async def run(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
+async def run(callers: int, seconds: float, rounds: int, beside: Path | None = None) -> list[dict[str, Any]]:
     contenders = {"fencepost": partial(measure_library, "fencepost", ["write", "read"], callers, seconds)}
+    if beside:
+        contenders[beside.name] = partial(contenders["fencepost"], beside)
     if find_spec("pysyncobj") is None:
         print("PySyncObj is not measured. To have it:  pip install pysyncobj", file=sys.stderr)
     else:
@@ -120,9 +135,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--callers", type=int, default=64, help="each has one operation outstanding")
+    parser.add_argument("--beside", type=checkout, metavar="CHECKOUT", help=BESIDE_HELP)
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
-    rows = asyncio.run(run(arguments.callers, arguments.seconds, arguments.rounds))
+    rows = asyncio.run(run(arguments.callers, arguments.seconds, arguments.rounds, arguments.beside))
     if arguments.json:
         report = {"machine": machine(), "callers": arguments.callers, "rows": rows}
         arguments.json.write_text(json.dumps(report, indent=2) + "\n")

@@ -1,10 +1,10 @@
 """Puts and linearizable reads of a key-value store on ``SqliteMachine``, beside etcd.
 
-    python -m benchmarks.store [--costs] [--rounds 3] [--seconds 2] [--callers 64] [--json FILE]
+    python -m benchmarks.store [--costs] [--rounds 3] [--seconds 2] [--callers 64] [--beside CHECKOUT] [--json FILE]
 
 The method is that of benchmarks.embedded: three processes each, values of 200 bytes, every write synced to the log, and
 a count of the acknowledged puts on every node afterwards. The store is called from inside a node's process, on
-asyncio's own loop, and etcd by h2load over gRPC. Neither deduplicates puts.
+asyncio's own loop, and etcd by h2load over gRPC. Only the rows "ids" deduplicate puts, each of which has an id.
 
 h2load repeats one request, so both systems write and read one key. etcd keeps each revision, whereas the store
 overwrites its row. The rows "spread" therefore also give the store's puts to 100,000 random keys, beside the same
@@ -21,15 +21,21 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from benchmarks import etcd
-from benchmarks.embedded import ROLES, measure_etcd, measure_library
+from benchmarks.embedded import BESIDE_HELP, ROLES, Rates, checkout, measure_etcd, measure_library
 from benchmarks.rounds import alternate, machine, spread
 
+ROWS = {
+    "one key": ("sqlite", ["write", "read"]),
+    "spread": ("sqlite-spread", ["write"]),
+    "spread, ids": ("sqlite-spread-ids", ["write"]),
+}
 COSTS = {
     "hashes, one key": ("sqlite", "sqlite-uncompared"),
     "hashes and votes, one key": ("sqlite", "sqlite-unchecked"),
@@ -61,22 +67,24 @@ async def run_costs(callers: int, seconds: float, rounds: int) -> list[dict[str,
     return rows
 
 
-async def run(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
-    contenders = {
-        "one key": partial(measure_library, "sqlite", ["write", "read"], callers, seconds),
-        "etcd": partial(measure_etcd, callers, seconds),
-        "spread": partial(measure_library, "sqlite-spread", ["write"], callers, seconds),
+async def run(callers: int, seconds: float, rounds: int, beside: Path | None = None) -> list[dict[str, Any]]:
+    contenders: dict[tuple[str, Path | None], Callable[[], Awaitable[Rates]]] = {
+        (keys, version): partial(measure_library, system, operations, callers, seconds, version)
+        for keys, (system, operations) in ROWS.items()
+        for version in dict.fromkeys((None, beside))
     }
+    contenders["etcd", None] = partial(measure_etcd, callers, seconds)
     samples = await alternate(contenders, rounds)
-    peer, rows = samples.pop("etcd"), []
+    peer, rows = samples.pop(("etcd", None)), []
     print(f"{machine()}\nthree nodes each, {callers} callers, operations a second")
-    for keys, runs in samples.items():
+    for (keys, version), runs in samples.items():
         for operation, role in runs[0]:
             ours, theirs = ([rates[operation, role] for rates in system] for system in (runs, peer))
             ratios = spread([own / other for own, other in zip(ours, theirs, strict=True)], ".2f")
-            what = f"{keys:<8} {operation:<5} on the {role:<8}"
-            print(f"{what} {median(ours):>9,.0f}   {ratios} x etcd ({median(theirs):,.0f})")
-            rows.append({"keys": keys, "operation": operation, "role": role, "store": ours, "etcd": theirs})
+            what, other = f"{keys:<11} {operation:<5} on the {role:<8}", version.name if version else ""
+            print(f"{what} {median(ours):>9,.0f}   {ratios} x etcd ({median(theirs):,.0f})  {other}".rstrip())
+            row = {"keys": keys, "operation": operation, "role": role, "store": ours, "etcd": theirs}
+            rows.append(row | {"checkout": other} if other else row)
     return rows
 
 
@@ -86,12 +94,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--callers", type=int, default=64, help="each has one operation outstanding")
+    parser.add_argument("--beside", type=checkout, metavar="CHECKOUT", help=BESIDE_HELP)
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
     if not arguments.costs and etcd.missing():
         print("Nothing is measured without etcd. To have it:  " + "  &&  ".join(etcd.missing()))
         return
-    measure = run_costs if arguments.costs else run
+    measure = run_costs if arguments.costs else partial(run, beside=arguments.beside)
     rows = asyncio.run(measure(arguments.callers, arguments.seconds, arguments.rounds))
     if arguments.json:
         report = {"machine": machine(), "callers": arguments.callers, "rows": rows}

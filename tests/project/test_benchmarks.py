@@ -163,7 +163,18 @@ def test_embedded_nodes_are_compared_with_pysyncobj_and_etcd(tmp_path: Path) -> 
 
 
 def test_sqlite_store_is_compared_with_etcd() -> None:
-    assert run("benchmarks.store", "--rounds", "1", "--seconds", "0.2", "--callers", "8").count("x etcd") == 6
+    assert run("benchmarks.store", "--rounds", "1", "--seconds", "0.2", "--callers", "8").count("x etcd") == 8
+
+
+def test_another_checkout_is_measured_with_its_own_code(tmp_path: Path) -> None:
+    package = tmp_path / "other/src/fencepost"
+    package.mkdir(parents=True)
+    own = ROOT / "src/fencepost/__init__.py"
+    marker = f"open({str(tmp_path / 'imported')!r}, 'a').write('.')"
+    (package / "__init__.py").write_text(f"{own.read_text()}\n__path__[:] = [{str(own.parent)!r}]\n{marker}\n")
+    options = "--rounds", "1", "--seconds", "0.2", "--callers", "8", "--beside", str(tmp_path / "other")
+    assert run("benchmarks.machine_effects", *options).count("  other") == 4
+    assert (tmp_path / "imported").read_text() == "." * 9
 
 
 def test_sqlite_store_is_compared_with_itself() -> None:
