@@ -174,6 +174,13 @@ class StateWanted(NamedTuple):
     last_index: int
 
 
+class Spare(NamedTuple):
+    """No result waits for these followers, so they need not hear of each commit at once."""
+
+    now: int
+    peers: frozenset[str]
+
+
 class CompactLog(NamedTuple):
     """Compact the log up to ``index``, even if that leaves fewer entries than the options retain.
 
@@ -243,6 +250,7 @@ Event = (
     | SnapshotNotTaken
     | TakeSnapshot
     | StateWanted
+    | Spare
     | CompactLog
     | ChunkUnavailable
     | EntriesRead

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from .events import Role
 from .install_snapshot import send_chunk
 from .membership import configuration_committed, drop_removed_peers
+from .options import COMMIT_NOTICE_DELAY
 from .progress import Progress, ProgressState
 from .replication import send_heartbeat
 from .snapshot import ask_for_snapshot
@@ -32,11 +34,25 @@ def leader_tick(state: RaftState) -> None:
                 send_heartbeat(state, peer, progress)
             if progress.sending.state is ProgressState.SNAPSHOT:
                 send_chunk(state, peer, progress.sending)
-    for peer, progress in state.progress.items():
-        if _owes_commit_notice(state, progress) and state.now - progress.sent_at >= state.options.commit_notice_delay:
-            send_heartbeat(state, peer, progress)
+    _send_commit_notices(state)
     if state.transfer is not None:
         drive_transfer(state)
+
+
+def send_prompt_notices(state: RaftState) -> None:
+    """Notices without a delay go out in the step that commits, and so before this node begins to apply."""
+    if not state.options.commit_notice_delay and state.role is Role.LEADER:
+        _send_commit_notices(state)
+
+
+def _send_commit_notices(state: RaftState) -> None:
+    for peer, progress in state.progress.items():
+        if _owes_commit_notice(state, progress) and state.now >= _notice_at(state, peer, progress):
+            send_heartbeat(state, peer, progress)
+
+
+def _notice_at(state: RaftState, peer: str, progress: Progress) -> int:
+    return progress.sent_at + (COMMIT_NOTICE_DELAY if peer in state.spare_peers else state.options.commit_notice_delay)
 
 
 def _owes_commit_notice(state: RaftState, progress: Progress) -> bool:
@@ -52,9 +68,9 @@ def _owes_commit_notice(state: RaftState, progress: Progress) -> bool:
 def leader_deadline(state: RaftState) -> int:
     """When a leader next has something to do, monotonic nanoseconds."""
     deadline = state.heartbeat_deadline
-    for progress in state.progress.values():
+    for peer, progress in state.progress.items():
         if _owes_commit_notice(state, progress):
-            deadline = min(deadline, progress.sent_at + state.options.commit_notice_delay)
+            deadline = min(deadline, _notice_at(state, peer, progress))
     if state.pending_writes:
         stalled_at = state.pending_writes[0].started_at + state.options.stall_bound + 1
         if stalled_at < deadline and not state.is_sole_voter:

@@ -197,6 +197,8 @@ class Ballot(NamedTuple):
     """Where the sender's state was found to be wrong, or 0. The next two fields describe that."""
     difference: str
     disputes: bool
+    is_watched: bool = False
+    """Whether the sender's program reads its state or waits for it."""
 
     @property
     def term(self) -> int:
@@ -215,6 +217,8 @@ class Outcomes(NamedTuple):
     firm: bool
     read_index: int
     """The verdicts on which this rests are in the log up to this index."""
+    spare: frozenset[str] = frozenset()
+    """The followers without which the leader expects to settle the next entries."""
 
     @property
     def term(self) -> int:

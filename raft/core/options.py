@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from ...base.errors import ConfigurationError
 from ...base.units import MILLISECOND, SECOND
 
+COMMIT_NOTICE_DELAY = 10 * MILLISECOND
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -26,8 +28,8 @@ class Options:
     """A leadership transfer is abandoned if it takes longer than this."""
     chunk_timeout: int = SECOND
     """A snapshot chunk is sent again if it is not acknowledged within this time."""
-    commit_notice_delay: int = 10 * MILLISECOND
-    """An idle follower hears of a new commit index after at most this long."""
+    commit_notice_delay: int = COMMIT_NOTICE_DELAY
+    """An idle follower hears of a new commit index after at most this long. A spare one always has the default."""
     append_bytes_max: int = 1 << 20
     """Payload bytes in one AppendEntries; one entry is always allowed."""
     in_flight_max: int = 64

@@ -5,6 +5,7 @@ from __future__ import annotations
 from .commitment import advance_commit_index
 from .events import LostEntries, Role
 from .install_snapshot import chunk_answered, send_chunk
+from .leader_timers import send_prompt_notices
 from .membership import configuration_committed, drop_removed_peers
 from .messages import AppendEntriesResponse, InstallSnapshotResponse
 from .progress import Progress
@@ -75,6 +76,7 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
     if state.role is not Role.LEADER or state.lost_quorum():
         return  # A leader without a quorum must not reset its followers' election timers.
     send_entries(state, source, progress)
+    send_prompt_notices(state)
     if state.transfer is not None:
         drive_transfer(state)
     if state.departing:

@@ -171,6 +171,8 @@ class RaftState:
         """How far the disk lets the log grow while it is kept for a follower that gets a whole snapshot, if known."""
         self.whole_again_at = 0
         """The earliest time to retry a failed whole snapshot, monotonic nanoseconds."""
+        self.spare_peers = frozenset[str]()
+        """See :class:`.events.Spare`."""
         self.state_wanted_from = 0
         """Above 0 while the application's state is lost or wrong: the lowest index of a snapshot that would help. The
         node then votes and stores entries as usual, but applies nothing until it has received a whole one.

@@ -37,6 +37,7 @@ from .events import (
     SnapshotReceived,
     SnapshotTaken,
     SnapshotUnusable,
+    Spare,
     StateWanted,
     StepDown,
     StorageFailed,
@@ -147,6 +148,8 @@ class Raft(RaftState):
                 membership.handle_change_configuration(self, event)
             case TransferLeadership():
                 transfer.handle_transfer(self, event)
+            case Spare():
+                self.spare_peers = event.peers
             case _:
                 self._snapshot_event(event)
 
@@ -260,6 +263,7 @@ class Raft(RaftState):
             election.own_vote_durable(self)
         elif commitment.advance_commit_index(self):
             answers.committed_more(self)
+            leading.send_prompt_notices(self)
 
     def _tick(self) -> None:
         if self.role is Role.LEADER:

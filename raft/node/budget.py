@@ -27,8 +27,8 @@ REQUEST_BYTES = 256
 class Budget:
     """A time budget that is used up inside ``with budget:``, and then renewed in the next iteration of the loop.
 
-    The budget is not reset in every iteration, because that would cost a callback each time. So even a lightly loaded
-    node uses it up now and then, and delays some work by one iteration.
+    The budget is not renewed in every iteration, because that would cost a callback each time, but as soon as half of
+    it is used. Otherwise it would now and then end within a batch, whose callers would then stay two groups.
     """
 
     def __init__(self, loop: LoopHandle, renewed: Callable[[], None]) -> None:
@@ -37,14 +37,16 @@ class Budget:
         self._renewed = renewed
         self._left_ns = BUDGET_NS
         self._ends_at = 0
+        self._is_renewing = False
 
     def __enter__(self) -> None:
         self._ends_at = self._loop.now() + self._left_ns
 
     def __exit__(self, *_: object) -> None:
         self._left_ns = self._ends_at - self._loop.now()
-        if self._left_ns <= 0 and not self.spent:
-            self.spent = True
+        self.spent = self._left_ns <= 0
+        if self._left_ns <= BUDGET_NS // 2 and not self._is_renewing:
+            self._is_renewing = True
             self._loop.soon(self._renew)
 
     def has_time(self) -> bool:
@@ -52,8 +54,10 @@ class Budget:
         return self._loop.now() < self._ends_at
 
     def _renew(self) -> None:
-        self.spent, self._left_ns = False, BUDGET_NS
-        self._renewed()
+        was_spent, self.spent = self.spent, False
+        self._left_ns, self._is_renewing = BUDGET_NS, False
+        if was_spent:
+            self._renewed()
 
 
 class WorkQueue:

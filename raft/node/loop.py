@@ -41,6 +41,7 @@ from ..core.messages import Ballot, ClockQuery, ClockReading, Message, NodeRepor
 from ..core.step import Raft
 from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
+from .apply.freshness import Freshness
 from .apply.machines import Applier
 from .log_reader import LogReader
 from .observers import LoopObserver
@@ -77,6 +78,7 @@ class RaftLoop:
         self, *, raft: Raft, log_store: LogStore, applier: Applier, clock: Clock, loop: asyncio.AbstractEventLoop
     ) -> None:
         self.raft = raft
+        self.now = clock.monotonic_ns
         self.applier = applier
         self.transport: Transport | None = None
         self.snapshots: SnapshotKeeper | None = None
@@ -94,9 +96,8 @@ class RaftLoop:
         self.event_loop = loop
         self.executor = executor = StepExecutor(self, log_store, clock)
         self.waiters, self.reads, self.transfers = executor.waiters, executor.reads, executor.transfers
-        self.cluster_time = executor.cluster_time
+        self.cluster_time, self.lazy = executor.cluster_time, executor.lazy
         self._log_store = log_store
-        self._clock = clock
         self._inbox: list[Event] = []
         self._buffer = ProposalBuffer()
         self._admin_requests: deque[tuple[Callable[[], None], ChangeSink | TransferSink]] = deque()
@@ -105,16 +106,11 @@ class RaftLoop:
         """A turn at this time or later calls the observers, whatever else it does."""
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
-        self._current_at: int | None = None
-        """When this follower's applied state was last known to be current, before it postponed applying newer
-        entries."""
+        self._freshness = Freshness()
         self._will_propose = False
         """A turn is running and will still check the proposal buffer, so no wake-up is needed."""
 
     # -- state -------------------------------------------------------------------------------------
-
-    def now(self) -> int:
-        return self._clock.monotonic_ns()
 
     def cluster_time_ns(self) -> int:
         """Cluster time as this leader stamps it now, nanoseconds since the Unix epoch."""
@@ -140,11 +136,11 @@ class RaftLoop:
 
     def stale_read_age_ns(self) -> int | None:
         """An upper bound on the age of the local state, or None if it is unknown."""
-        if self.executor.postponed and (current_at := self._current_at) is not None:
-            return self._clock.monotonic_ns() - current_at
-        if self.applier.last_applied < self.raft.apply_reported or self.applier.stalled:
-            return None  # Still applying a backlog.
-        return self.raft.stale_age(self._clock.monotonic_ns())
+        if self.applier.stalled:
+            return None
+        if self.applier.last_applied < self.raft.apply_reported:
+            return self._freshness.age_ns(self.applier.last_applied, self.now())
+        return self.raft.stale_age(self.now())
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
@@ -160,7 +156,7 @@ class RaftLoop:
         # sync covered.
         hop = self._call_threadsafe
         self._log_store.start(partial(hop, self._durable), partial(hop, self.storage_failed))
-        self.feed(Tick(self._clock.monotonic_ns()))
+        self.feed(Tick(self.now()))
 
     def stop(self) -> None:
         """Stop, and answer every waiter with a refusal or ``unknown``. Idempotent."""
@@ -194,7 +190,7 @@ class RaftLoop:
     def end_diverged(self, error: StateDiverged) -> None:
         """Step down, notify the observers and stop, so that nothing acts on the diverged state."""
         if not self.stopped:
-            self.executor.notify(self.raft.step(StepDown(self._clock.monotonic_ns(), "state diverged")))
+            self.executor.notify(self.raft.step(StepDown(self.now(), "state diverged")))
             self.fail(error)
 
     @property
@@ -243,15 +239,15 @@ class RaftLoop:
                 if self._buffer.clients or self._buffer.internal:
                     self.wake()
         elif not self.stopped:
-            self._inbox.append(Receive(self._clock.monotonic_ns(), source, message))
+            self._inbox.append(Receive(self.now(), source, message))
             self._schedule()
 
     def unreachable(self, peer: str) -> None:
-        self.feed(Unreachable(self._clock.monotonic_ns(), peer))
+        self.feed(Unreachable(self.now(), peer))
 
     def peer_down(self, peer: str) -> None:
         if peer == self.raft.leader:
-            self.feed(PeerDown(self._clock.monotonic_ns(), peer))
+            self.feed(PeerDown(self.now(), peer))
 
     def propose(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose a client's entries. ``sink`` gets their results by ``keys``, one per entry."""
@@ -280,7 +276,7 @@ class RaftLoop:
         if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         else:
-            self._buffer.defer(Proposal(kind, data, sink, keys), self._clock.monotonic_ns() + DEFERRAL_NS)
+            self._buffer.defer(Proposal(kind, data, sink, keys), self.now() + DEFERRAL_NS)
             self._wake_to_propose()
 
     def _wake_to_propose(self) -> None:
@@ -294,9 +290,15 @@ class RaftLoop:
         """
         if self.stopped:
             sink.refused("")
-        else:
-            options = self.raft.options
-            self.reads.ask(sink, lease=lease, expires_at=self._clock.monotonic_ns() + 4 * options.election_timeout)
+        elif not self.reads.join(sink, lease):
+            self.lazy.note_read(now := self.now())
+            self.reads.ask(sink, lease=lease, expires_at=now + 4 * self.raft.options.election_timeout)
+            self._schedule()
+
+    def apply_promptly(self) -> None:
+        """The program reads the state or waits for it, so a follower must not collect its entries (``LazyApply``)."""
+        self.lazy.note_read(self.now())
+        if self.lazy.until:
             self.wake()
 
     def change_configuration(
@@ -318,17 +320,17 @@ class RaftLoop:
             self.wake()
 
     def step_down(self, reason: str) -> None:
-        self.feed(StepDown(self._clock.monotonic_ns(), reason))
+        self.feed(StepDown(self.now(), reason))
 
     def is_sole_voter(self) -> bool:
         return self.raft.is_sole_voter
 
     def campaign(self) -> None:
-        self.feed(Campaign(self._clock.monotonic_ns()))
+        self.feed(Campaign(self.now()))
 
     def holds_lease(self) -> bool:
         """Whether this node is the leader and has heard from a quorum within the election timeout."""
-        return not self.stopped and self.raft.holds_lease(self._clock.monotonic_ns())
+        return not self.stopped and self.raft.holds_lease(self.now())
 
     def soon(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` in a later iteration of the event loop. An exception stops the node."""
@@ -353,7 +355,7 @@ class RaftLoop:
     def _durable(self, sequence: int) -> None:
         if self.stopped:
             return
-        self._inbox.append(Durable(self._clock.monotonic_ns(), sequence))
+        self._inbox.append(Durable(self.now(), sequence))
         # Run the turn directly instead of through call_soon, because the replies that wait for this write are the hot
         # path.
         self._run()
@@ -361,7 +363,7 @@ class RaftLoop:
     def storage_failed(self, error: BaseException) -> None:
         """A write or sync of the log or a snapshot failed. This is fatal."""
         if not self.stopped:
-            self.raft.step(StorageFailed(self._clock.monotonic_ns()))
+            self.raft.step(StorageFailed(self.now()))
             self.fail(error)
 
     # -- the turn ---------------------------------------------------------------------------------
@@ -389,7 +391,7 @@ class RaftLoop:
 
     def _turn(self) -> None:
         """Process all queued input. Messages go before proposals, because a message may end this leader's term."""
-        began = self._clock.monotonic_ns()
+        began = self.now()
         if self._expire_due:
             self._expire_due = False
             for waiting in (self.waiters, self.reads, self.transfers):
@@ -415,12 +417,11 @@ class RaftLoop:
             for proposal in buffer.take_clients():
                 proposal.sink.refused(proposal.keys, "BUSY", "")
         self.executor.release()
-        if postponed:
+        if postponed and not self.lazy.collects(began):
             self.executor.apply_postponed()
-        now = self._clock.monotonic_ns()
-        if not self.executor.postponed:
-            age_ns = self.stale_read_age_ns() if raft.role is Role.FOLLOWER else None
-            self._current_at = None if age_ns is None else now - age_ns
+        now = self.now()
+        if (age_ns := raft.stale_age(now)) is not None:
+            self._freshness.note(raft.apply_reported, now - age_ns)
         if now >= self.cluster_time.poll_at:
             self.cluster_time.poll(now)
         if not self._only_replicates(now):
@@ -434,6 +435,8 @@ class RaftLoop:
             deadline = raft.deadline()
             if reads or self.transfers:
                 deadline = min(deadline, self.reads.deadline(), self.transfers.deadline())
+            if self.lazy.until:
+                deadline = min(deadline, self.lazy.until)
             if buffer.deferred and now < buffer.deferred_until:
                 deadline = min(deadline, buffer.deferred_until)
             # Work can be overdue as soon as it arises, such as a commit notice for a follower that has long been idle.
@@ -441,15 +444,17 @@ class RaftLoop:
             self._timer.arm(max(deadline, began))
 
     def _only_replicates(self, now: int) -> bool:
-        """Whether this turn has told the observers nothing, and entries are under way that will cause another turn.
+        """Whether this turn has told the observers nothing, and another turn is sure to follow soon.
 
         That is true of most turns of a busy node, and the observers would take longer than all the rest of such a turn.
         """
         if now >= self._observe_at or self.executor.has_news:
             return False
-        return self.applier.last_applied < self.raft.log.last_index or bool(
-            self._buffer.clients or self._buffer.internal
+        raft, buffer = self.raft, self._buffer
+        is_under_way = (
+            self.applier.last_applied < raft.log.last_index or buffer.clients or buffer.internal or self.reads
         )
+        return bool(is_under_way or (raft.role is Role.FOLLOWER and raft.leader))
 
     def _proposals_wait(self, now: int) -> bool:
         """Whether proposals stay in the buffer.
@@ -470,7 +475,7 @@ class RaftLoop:
         internal = bool(self._buffer.internal)
         batches = self._buffer.take()
         proposals = [(kind, item) for kind, data, _, _ in batches for item in data]
-        actions = self.raft.step(Propose(self._clock.monotonic_ns(), self.cluster_time_ns(), proposals, internal))
+        actions = self.raft.step(Propose(self.now(), self.cluster_time_ns(), proposals, internal))
         outcome = actions.proposed
         if isinstance(outcome, Accepted):
             index = outcome.first_index
@@ -504,14 +509,13 @@ class RaftLoop:
 
     def _confirm_reads(self) -> None:
         for lease in (False, True):
-            asked = self.reads.take_asked(lease)
-            if asked:
-                self.executor.execute(self.raft.step(Read(self._clock.monotonic_ns(), asked, lease)))
+            if asked := self.reads.take_asked(lease):
+                self.executor.execute(self.raft.step(Read(self.now(), asked, lease)))
 
     # -- the timer --------------------------------------------------------------------------------
 
     def _tick(self, late: int) -> None:
-        now = self._clock.monotonic_ns()
+        now = self.now()
         if late > self.raft.options.stall_bound:
             # The loop has stalled for too long. A leader that makes no progress must let another node take over.
             _LOG.warning("event loop stalled", seconds=late / 1e9)

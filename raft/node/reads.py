@@ -16,8 +16,10 @@ from ..reports import Consistency, Read
 from .calls import not_leader
 from .loop import RaftLoop
 from .runner import Completion
+from .waiters.reads import ReadSink
 
 T = TypeVar("T")
+_STALE, _LEASE = Consistency.STALE, Consistency.LEASE
 
 
 class LocalReads:
@@ -37,11 +39,14 @@ class LocalReads:
 
         The error is the query's own, or :class:`NotLeader` if the read was not confirmed in time. Retrying is safe.
         """
-        asked = _PendingRead(query, done, self._leader_address)
-        if consistency is Consistency.STALE:
-            asked.ready()
+        self.confirm(_PendingRead(query, done, self._leader_address), consistency)
+
+    def confirm(self, sink: ReadSink, consistency: Consistency) -> None:
+        if consistency is _STALE:
+            self._loop.apply_promptly()
+            sink.ready()
         else:
-            self._loop.read(asked, lease=consistency is Consistency.LEASE)
+            self._loop.read(sink, lease=consistency is _LEASE)
 
     async def ask(self, query: Callable[[], T], consistency: Consistency = Consistency.LINEARIZABLE) -> T:
         """The awaitable form of :meth:`read`."""
@@ -87,8 +92,11 @@ class _PendingRead:
         self._done(None, not_leader(leader, self._leader_address))
 
     def expired(self) -> None:
-        error = NotLeader(
-            "no quorum confirmed the read in time",
-            next_step="retry, try another node, or accept possibly outdated data with consistency=stale",
-        )
-        self._done(None, error)
+        self._done(None, unconfirmed())
+
+
+def unconfirmed() -> NotLeader:
+    return NotLeader(
+        "no quorum confirmed the read in time",
+        next_step="retry, try another node, or accept possibly outdated data with consistency=stale",
+    )

@@ -18,6 +18,7 @@ from ..core.events import Actions, LostEntries, ReadChunk, Role, RoleChange, Sen
 from ..core.messages import Message
 from ..ports import Clock, LogStore, Transport
 from .apply.backlog import ApplyBacklog
+from .apply.lazy import LazyApply
 from .budget import Budget
 from .cluster_time import ClusterTime
 from .handle import LoopHandle
@@ -56,6 +57,7 @@ class StepExecutor:
         self._applier = host.applier
         self._log_store = log_store
         self._leader = ""
+        self._apply_to = 0
         self.backlog = ApplyBacklog(
             host, self._reader, applied=self._apply, take=lambda label, whole: self._keeper().take(label, whole)
         )
@@ -64,8 +66,9 @@ class StepExecutor:
         self.postponed = 0
         """The index up to which applying is postponed, or 0.
 
-        The next turn applies after sending its acknowledgements.
+        The next turn applies after sending its acknowledgements, unless ``lazy`` collects more.
         """
+        self.lazy = LazyApply()
         self.waiters = Waiters()
         self.reads = Reads()
         self.transfers = Transfers()
@@ -92,12 +95,8 @@ class StepExecutor:
             self._move_chunks(actions)
         if actions.restore is not None:
             self._restore(actions.restore)
-        if actions.apply_to and self._applier.staging is not None:
-            self._applier.staging.look_ahead(actions.apply_to)
-        if actions.apply_to and self._may_postpone(actions):
-            self.postponed = actions.apply_to
-        elif actions.apply_to:
-            self.backlog.up_to(actions.apply_to)
+        if actions.apply_to:
+            self._committed(actions)
         if actions.take_snapshot is not None:
             if self.postponed:  # Apply postponed entries first, because the snapshot may have to include them.
                 self.apply_postponed()
@@ -107,16 +106,24 @@ class StepExecutor:
         if actions.role_changes or actions.reads or actions.transfer or actions.configuration:
             self.notify(actions)
 
-    def _may_postpone(self, actions: Actions) -> bool:
-        """Whether applying may wait for the next turn.
+    def _committed(self, actions: Actions) -> None:
+        """Apply the entries, or postpone that.
 
         A follower postpones applying while it writes new entries. The leader is waiting for that write, and applying
         would slow it down by holding the GIL that the writer thread needs.
         """
-        return bool(actions.persist) and actions.take_snapshot is None and self._raft.role is Role.FOLLOWER
+        before, index, self._apply_to = self._apply_to, actions.apply_to, actions.apply_to
+        if self._applier.staging is not None:
+            self._applier.staging.look_ahead(index)
+        if actions.take_snapshot is None and self._raft.role is Role.FOLLOWER:
+            self.lazy.committed(index - before, now := self._host.now())
+            if actions.persist or self.lazy.collects(now):
+                self.postponed = index
+                return
+        self.backlog.up_to(index)
 
     def apply_postponed(self) -> None:
-        index, self.postponed = self.postponed, 0
+        index, self.postponed, self.lazy.until = self.postponed, 0, 0
         self.backlog.up_to(index)
 
     def _send(self, to: str, message: Message) -> None:

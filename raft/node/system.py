@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 
 _BOOT_TIME = getattr(time, "CLOCK_BOOTTIME", None)
 
@@ -10,8 +11,8 @@ _BOOT_TIME = getattr(time, "CLOCK_BOOTTIME", None)
 class SystemClock:
     """A ``ports.Clock`` that counts suspended time where possible, so that a lease cannot outlive a suspend."""
 
-    def monotonic_ns(self) -> int:
-        return time.monotonic_ns() if _BOOT_TIME is None else time.clock_gettime_ns(_BOOT_TIME)
+    # The clock is read very often, and this way no Python function is called.
+    monotonic_ns = staticmethod(time.monotonic_ns if _BOOT_TIME is None else partial(time.clock_gettime_ns, _BOOT_TIME))
 
     def time_ns(self) -> int:
         return time.time_ns()

@@ -133,6 +133,7 @@ class Node(Generic[C, R]):
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
+            self._fields = fields_of(self._commands)
             policy = Policy(on_error, skip_entries, hold_version)
             if isinstance(machine, DiskStateMachine):
                 applier = ProposalApplier(machine, self._commands, self._results, policy)
@@ -276,13 +277,12 @@ class Node(Generic[C, R]):
 
     @property
     def _running(self) -> RunningNode:
-        running = self._started
+        running = self._running_node or self._started
         running.check()
         return running
 
     # -- commands -----------------------------------------------------------------------------------
 
-    @on_owner_loop
     async def propose(
         self,
         command: C,
@@ -301,19 +301,20 @@ class Node(Generic[C, R]):
         :class:`OutcomeUnknown`; :class:`ResultLost`; :class:`ProposalRejected`; :class:`ProposalAbandoned`;
         or the error that stopped the node.
         """
+        if (owner := self._owner_loop) is not None and owner.is_elsewhere():
+            return await owner.run(Node.propose(self, command, id=id, timeout_s=timeout_s, timeout=timeout))
         running = self._running
         if self._machine is None:
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
         operation_id = check_id(id)
         data = checked(self._commands, command, "command")
         entry = encode_envelope(Envelope(operation_id, self._retention if operation_id else None, data))
-        fields = fields_of(self._commands)
+        fields = self._fields
         wrapped = None if fields is None else lambda: wrap(entry, fields.dispensable(data))
         return await running.submissions.propose(
             entry, operation_id, self._results, optional_seconds(timeout_s, timeout), wrapped
         )
 
-    @on_owner_loop
     async def read(
         self,
         query: Callable[[], T] | Callable[[Any], T],
@@ -333,6 +334,9 @@ class Node(Generic[C, R]):
 
         Raises :class:`NoLeader` if no quorum confirms the read within ``timeout_s`` (or ``timeout``; default 30).
         """
+        if (owner := self._owner_loop) is not None and owner.is_elsewhere():
+            work = Node.read(self, query, consistency=consistency, timeout_s=timeout_s, timeout=timeout)
+            return await owner.run(work)
         return (await self._running.reads.ask(query, consistency, optional_seconds(timeout_s, timeout)))[0]
 
     @on_owner_loop

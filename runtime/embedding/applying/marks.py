@@ -7,6 +7,7 @@ has enqueued anything. A hash of 0 is unknown, and agrees with every other.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 from zlib import crc32
 
 import msgspec
@@ -55,6 +56,12 @@ def agree(one: int, other: int, *, same_build: bool) -> bool:
     if one >> 32 != other >> 32:
         return False
     return not (same_build and one & _RESULT and other & _RESULT)
+
+
+def behind(marks: Marks, index: int) -> Marks:
+    """The marks after ``index``. Those are usually few, and the earlier ones are not visited."""
+    later = list(takewhile(index.__lt__, reversed(marks)))
+    return {at: marks[at] for at in reversed(later)}
 
 
 def pack(after: int, marks: Marks) -> bytes:

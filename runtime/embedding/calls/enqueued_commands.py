@@ -68,6 +68,7 @@ class Awaited(LoopObserver):
         return tuple([EnqueuedCommand(name, (index, at), time_ns, wait) for at, name in enumerate(names) if name])
 
     async def _result(self, handle: EnqueuedCommand, timeout_s: float | None) -> Any:
+        self._loop.apply_promptly()
         now = self._loop.event_loop.time
         deadline = now() + (self._timeout_s if timeout_s is None else timeout_s)
         try:

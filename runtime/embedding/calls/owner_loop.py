@@ -30,6 +30,10 @@ class OwnerLoop:
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
 
+    def is_elsewhere(self) -> bool:
+        """Whether a call must go through :meth:`run`. Frequent calls ask this, to save the decorator's time."""
+        return self._pid != os.getpid() or (self._loop is not asyncio.get_running_loop() and self._loop.is_running())
+
     def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         if self._pid != os.getpid():
             work.close()

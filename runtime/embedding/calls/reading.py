@@ -8,11 +8,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ....base.errors import ConfigurationError, NoLeader, NotLeader
+from ....raft.node.calls import not_leader
+from ....raft.node.reads import unconfirmed
 from ....raft.reports import Consistency
 from ..hosts.interface import Answer
 from .deadlines import Deadlines
 
 if TYPE_CHECKING:
+    from ...node import Server
     from ..running_node import RunningNode
 
 T = TypeVar("T")
@@ -20,30 +23,44 @@ T = TypeVar("T")
 READ_PAUSE_S = 0.05
 """Delay before retrying an unconfirmed read, unless the leader changes first."""
 _CONSISTENCIES = {each.value: each for each in Consistency}
+_STALE = Consistency.STALE
 
 
 @dataclass(slots=True)
 class _Try:
+    """Both the ``ReadSink`` that waits for the confirmation, and the ``Query`` that a host answers."""
+
     function: Callable[..., Any]
     with_index: bool
     answer: asyncio.Future[Answer]
-    node: RunningNode
+    server: Server
     stale: bool
     is_confirmed: bool = False
     installs: int = 0
 
-    def run(self) -> None:
-        server = self.node.server
-        if not self.stale and server.court is not None and server.court.gate.is_rising():
-            raise NotLeader("the state machine is being migrated")
-        if server.staging is not None:
-            self.installs = server.staging.read(self)
-        elif not self.answer.done():
-            self.answer.set_result((self.function(), server.applier.last_applied, None))
-        self.is_confirmed = True
+    def ready(self) -> None:
+        server = self.server
+        try:
+            if not self.stale and server.court is not None and server.court.gate.is_rising():
+                raise NotLeader("the state machine is being migrated")
+            if server.staging is not None:
+                self.installs = server.staging.read(self)
+            elif not self.answer.done():
+                self.answer.set_result((self.function(), server.applier.last_applied, None))
+            self.is_confirmed = True
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as error:  # This fails only the read, and does not stop the node.
+            self._fail(error)
 
-    def ended(self, _: object, error: BaseException | None) -> None:
-        if error is not None and not self.answer.done():
+    def refused(self, leader: str) -> None:
+        self._fail(not_leader(leader, self.server.transport.client_address))
+
+    def expired(self) -> None:
+        self._fail(unconfirmed())
+
+    def _fail(self, error: BaseException) -> None:
+        if not self.answer.done():
             self.answer.set_result((None, 0, error))
 
 
@@ -73,10 +90,10 @@ class Reads:
             remedy = "one of: " + ", ".join(Consistency)
             raise ConfigurationError(f"unknown consistency {consistency!r}", next_step=remedy) from None
         within_s = self._timeout_s if timeout_s is None else timeout_s
-        deadline, why = self._loop.time() + within_s, "no answer"
+        deadline, why, server = self._loop.time() + within_s, "no answer", self._node.server
         while True:
-            asked = _Try(query, with_index, self._loop.create_future(), self._node, level is Consistency.STALE)
-            self._node.server.service.reads.read(asked.run, asked.ended, level)
+            asked = _Try(query, with_index, self._loop.create_future(), server, level is _STALE)
+            server.service.reads.confirm(asked, level)
             key = self._deadlines.add(asked.answer, deadline)
             try:
                 result, index, error = await asked.answer
@@ -89,7 +106,7 @@ class Reads:
                 break
             finally:
                 self._deadlines.remove(key)
-            staging = self._node.server.staging if index and not asked.stale else None
+            staging = server.staging if index and not asked.stale else None
             if (
                 staging
                 and (confirmed := staging.confirm(index, asked.installs))
@@ -105,7 +122,7 @@ class Reads:
             await self._node.watch.leadership_changed(within_s=min(READ_PAUSE_S, deadline - self._loop.time()))
             if deadline - self._loop.time() < 1e-6:  # A timer may fire early by the resolution of its clock.
                 break
-        stalled = self._node.server.applier.condition.reason
+        stalled = server.applier.condition.reason
         raise NoLeader(
             f"no quorum confirmed a read within {within_s:g} s: {stalled or why}",
             next_step="read on another node" if stalled else 'retry, or use consistency="stale"',

@@ -57,7 +57,12 @@ class Watch(LoopObserver):
 
     async def entries_applied(self) -> None:
         """Wait until more entries are applied or the node stops."""
-        await self._wait(self._for_entries, None)
+        self._loop.lazy.subscribers += 1
+        self._loop.apply_promptly()
+        try:
+            await self._wait(self._for_entries, None)
+        finally:
+            self._loop.lazy.subscribers -= 1
 
     async def _wait(self, event: asyncio.Event, within_s: float | None) -> None:
         if not self.ended:

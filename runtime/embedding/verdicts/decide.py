@@ -38,6 +38,8 @@ class Settle(NamedTuple):
     outcomes: Outcomes
     at_once: bool
     """Whether the results may be shown before the record is committed."""
+    needed: Collection[str] | None = None
+    """The fewest voters that have made an independent majority, if there was one. None if no votes were taken."""
 
 
 class Wait(NamedTuple):
@@ -70,8 +72,11 @@ def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
     camps = _camps(tally, index, {node: each for node, each in voted.items() if index in each.marks})
     for camp in camps:
         if _is_majority(tally, counted := _independent(index, camp)):
-            through = quorum_value(tally.configuration, _agreement(tally, index, counted))
-            return Settle(_outcomes(tally, next(iter(counted.values())), through, firm=True), tally.same_build)
+            reached = _agreement(tally, index, counted)
+            outcomes = _outcomes(
+                tally, next(iter(counted.values())), quorum_value(tally.configuration, reached), firm=True
+            )
+            return Settle(outcomes, tally.same_build, _needed(tally, reached))
     return _without_majority(tally, index, camps, failed, voted.keys())
 
 
@@ -95,7 +100,7 @@ def _without_majority(
         others = {node: each for node, each in tally.ballots.items() if node in tally.awaited and node in voted}
         through = max(index, min(_agreement(tally, index, {"": reference} | others).values()))
         is_majority = _is_majority(tally, camp) and len(camps) == 1
-        verdict = Settle(_outcomes(tally, reference, through, firm=False), is_majority and tally.same_build)
+        verdict = Settle(_outcomes(tally, reference, through, firm=False), is_majority and tally.same_build, ())
         needs_absent &= not is_majority
     elif failed and not outstanding:  # A failure comes at once and a success can take long, so no time limit is fair.
         verdict = _abandoned(tally.ballots[node] for node in failed)
@@ -167,7 +172,7 @@ def _agreement(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> dict[
     reached = {}
     for node, ballot in ballots.items():
         reached[node] = min(ballot.staged, reference.staged)
-        for at, mark in reference.marks.items() if tally.compares and ballot is not reference else ():
+        for at, mark in reference.marks.items() if tally.compares and ballot.marks != reference.marks else ():
             other = ballot.marks.get(at, mark)
             is_same = other == mark or (
                 is_known(mark) == is_known(other) and agree(mark, other, same_build=tally.same_build)
@@ -176,6 +181,14 @@ def _agreement(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> dict[
                 reached[node] = min(reached[node], at - 1)
                 break
     return reached
+
+
+def _needed(tally: Tally, reached: Mapping[str, int]) -> list[str]:
+    """The nodes that apply at once anyway come first, and then those that are furthest."""
+    nodes = sorted(reached, key=lambda node: (node != tally.leader, not tally.ballots[node].is_watched, -reached[node]))
+    while _is_majority(tally, nodes[:-1]):
+        nodes.pop()
+    return nodes
 
 
 def _outcomes(tally: Tally, ballot: Ballot, through: int, *, firm: bool) -> Outcomes:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from itertools import islice
 
 from ....base.logs import get_logger
-from ....raft.core.events import Role, RoleChange
+from ....raft.core.events import Role, RoleChange, Spare
 from ....raft.core.messages import Ballot, Outcomes
 from ....raft.core.quorum import quorum_value
 from ....raft.node.apply.verdicts import Abandoned, Settled, Split, Verdict
@@ -42,6 +43,7 @@ class Judge(LoopObserver):
         self._heard = PeerReports[Ballot](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
         self._look_at = 0
         self._is_deciding = False
+        self._spare = frozenset[str]()
         self._begin()
 
     def _begin(self) -> None:
@@ -59,6 +61,7 @@ class Judge(LoopObserver):
 
     def role_changed(self, change: RoleChange) -> None:
         self._begin()
+        self._spare_all_but(self._loop.raft.peers)
 
     def heard(self, peer: str, ballot: Ballot) -> None:
         self._heard.put(peer, ballot)
@@ -173,7 +176,9 @@ class Judge(LoopObserver):
 
     def _settle(self, settle: Settle) -> None:
         # The voters may have read more than this node, whose own log can be behind what is committed.
-        outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index)
+        if settle.needed is not None:
+            self._spare_all_but(settle.needed if settle.at_once and settle.outcomes.firm else self._loop.raft.peers)
+        outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index, spare=self._spare)
         self._decided, self._has_majority = outcomes.through, outcomes.firm
         if outcomes.marks or self._witness.last_command > self._needs_record:
             if self._needs_record <= self._docket.record.settled:
@@ -186,6 +191,13 @@ class Judge(LoopObserver):
             for peer in filter(self._members.has_machine, self._loop.raft.peers):
                 self._send(peer, outcomes)
             self._witness.told(self._loop.raft.node_id, outcomes)
+
+    def _spare_all_but(self, needed: Collection[str]) -> None:
+        """A spare follower still votes, only later. So if a needed one fails, that delays one batch."""
+        watched = [node for node, each in self._heard.current().items() if each.is_watched]
+        if (spare := frozenset(self._loop.raft.peers).difference(needed, watched)) != self._spare:
+            self._spare = spare
+            self._loop.feed(Spare(self._loop.now(), spare))
 
     # -- recording ----------------------------------------------------------------------------------
 

@@ -16,7 +16,7 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
-from ..applying.marks import ENQUEUES, Marks, agree, pack, unpack
+from ..applying.marks import ENQUEUES, Marks, agree, behind, pack, unpack
 from ..hosts.staging import Staging
 from .decide import subject_of
 from .docket import Docket
@@ -51,6 +51,7 @@ class Witness(LoopObserver):
         self._early: deque[Outcomes] = deque(maxlen=EARLY_MAX)
         self._settled = docket.record.settled
         self._told = self._needs_reading = self._vote_at = self._weak_through = 0
+        self._owes_vote = False
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
         self.last_command = 0
@@ -121,7 +122,10 @@ class Witness(LoopObserver):
             if index not in orders.abandoned:  # The record has arrived during the batch.
                 self._abandoned(index)
         self._check()
-        if failure is not None or (orders.votes and batch.marks):
+        self._owes_vote |= orders.votes and bool(batch.marks)
+        # If a digest has cut the batch, one vote also covers the rest, to keep its callers together.
+        is_cut = batch.digest is not None and batch.last_index < self._loop.raft.apply_reported
+        if failure is not None or (self._owes_vote and not is_cut):
             self._vote()
 
     def survives(self, failure: CannotApply) -> bool:
@@ -167,10 +171,16 @@ class Witness(LoopObserver):
         if peer == self._loop.raft.leader and not self._loop.applier.stalled:
             self._needs_reading = max(self._needs_reading, outcomes.read_index)
             self._told = outcomes.through
+            lazy = self._loop.lazy
+            lazy.is_spare = self._loop.raft.node_id in outcomes.spare
+            if lazy.until and not lazy.is_spare:
+                self._loop.wake()
             self._early.append(outcomes)
+            has_waited = bool(self._unsettled)
             self._learn()
             self._check()
-            self._staging.wake()
+            if has_waited:
+                self._staging.wake()
 
     def settle_alone(self) -> None:
         """Take this leader's own outcomes for the cluster's, unless its log says otherwise."""
@@ -275,7 +285,7 @@ class Witness(LoopObserver):
         """``decided`` is the index up to which the leader needs no marks."""
         applier, staging, standing = self._loop.applier, self._staging, self._repair.standing
         after, failure = max(self._marks_after, decided), staging.failure
-        marks = {index: mark for index, mark in self._marks.items() if index > after}
+        marks = behind(self._marks, after)
         admitted, _ = self._docket.program_at(staging.reached_index + 1)
         is_wrong = standing.differs_at > 0
         if is_wrong:
@@ -299,6 +309,7 @@ class Witness(LoopObserver):
             differs_at=standing.differs_at,
             difference=standing.difference,
             disputes=standing.disputes,
+            is_watched=self._loop.lazy.is_watched(self._loop.now()),
         )
 
     def is_firm_since(self, index: int) -> bool:
@@ -310,7 +321,7 @@ class Witness(LoopObserver):
 
     def _vote(self) -> None:
         raft = self._loop.raft
-        self._vote_at = self._loop.now() + raft.options.heartbeat_interval
+        self._vote_at, self._owes_vote = self._loop.now() + raft.options.heartbeat_interval, False
         if raft.role is Role.LEADER:
             self._judge()
             return
@@ -322,13 +333,14 @@ class Witness(LoopObserver):
     def _drop_marks(self, through: int) -> None:
         if through > self._marks_after:
             self._marks_after = through
-            self._marks = {index: mark for index, mark in self._marks.items() if index > through}
+            self._marks = behind(self._marks, through)
 
     # -- LoopObserver -------------------------------------------------------------------------------
 
     def role_changed(self, change: RoleChange) -> None:
         self._told = self._vote_at = 0
         self._early.clear()
+        self._loop.lazy.is_spare = False
 
     def restored(self, snapshot: Snapshot) -> None:
         if snapshot.last_index > self._docket.read_index:
@@ -338,6 +350,8 @@ class Witness(LoopObserver):
 
     def before_turn_ends(self, now: int) -> None:
         if now < self._vote_at:
+            if self._owes_vote and not self._staging.busy:  # The rest of a cut batch has not been able to begin.
+                self._vote()
             return
         raft, may_copy = self._loop.raft, self._repair.may_copy
         self._repair.review(is_sound=not self._loop.applier.stalled)

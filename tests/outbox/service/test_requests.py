@@ -181,6 +181,37 @@ def test_a_read_that_expires_while_it_waits_for_its_index_is_not_ready_later() -
     assert not reads._confirmed
 
 
+def test_reads_share_a_confirmation_only_until_it_has_begun() -> None:
+    reads, sinks = Reads(), [Sink() for _ in range(3)]
+    reads.ask(sinks[0], lease=False, expires_at=100)
+    assert (reads.join(sinks[1], False), reads.join(sinks[2], True)) == (True, False)
+    (request_id,) = reads.take_asked(False)
+    assert (reads.join(sinks[2], False), len(reads)) == (False, 2)
+    reads.answered([ReadReady(request_id, 1)], 1)
+    assert ([each.heard for each in sinks], len(reads)) == (["ready", "ready", ""], 0)
+
+
+def test_no_read_joins_a_group_that_has_expired() -> None:
+    reads = Reads()
+    reads.ask(Sink(), lease=False, expires_at=100)
+    reads.expire(100)
+    assert (reads.join(Sink(), False), reads.take_asked(False)) == (False, [])
+
+
+def test_the_rest_of_a_group_is_refused_if_one_of_its_reads_has_stopped_the_node() -> None:
+    class Exiting(Sink):
+        def ready(self) -> None:
+            raise SystemExit
+
+    reads, first, second = Reads(), Exiting(), Sink()
+    reads.ask(first, lease=False, expires_at=100)
+    reads.join(second, False)
+    with pytest.raises(SystemExit):
+        reads.answered([ReadReady(*reads.take_asked(False), 1)], 1)
+    reads.abandon()
+    assert (first.heard, second.heard, len(reads)) == ("", "refused", 0)
+
+
 def test_read_started_from_a_read_callback_is_a_separate_read() -> None:
     reads, inner = Reads(), Sink()
 

@@ -6,7 +6,7 @@ import pytest
 
 from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.entry import EntryKind
-from fencepost.raft.core.events import Accepted, Propose, Role
+from fencepost.raft.core.events import Accepted, Propose, Role, Spare
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import Progress, ProgressState
@@ -279,6 +279,27 @@ def test_idle_follower_is_told_of_a_new_commit_index_promptly_and_only_once() ->
     assert (notice.leader_commit, notice.prev_log_index, notice.entries) == (2, 2, [])
     node.advance(50 * MILLISECOND)
     assert node.take() == []
+
+
+@pytest.mark.parametrize("last", ["leader", "follower"])
+def test_without_a_delay_the_step_that_commits_tells_all_but_the_spare_followers(last) -> None:
+    node = leader(options=Options(commit_notice_delay=0))
+    for peer in ("n2", "n3"):
+        node.acknowledge(peer, 1)
+    node.advance(HEARTBEAT)
+    node.raft.step(Spare(node.now, frozenset({"n3"})))
+    node.propose(b"x")
+    if last == "follower":
+        node.durable()
+    node.take()
+    node.acknowledge("n2", 2)
+    node.durable()
+    assert [(each.leader_commit, each.entries) for each in node.take("n2")] == [(2, [])]
+    node.acknowledge("n3", 2)
+    assert node.take() == []
+    assert node.raft.deadline() == node.now + 10 * MILLISECOND
+    node.advance(10 * MILLISECOND)
+    assert [each.leader_commit for each in node.take("n3")] == [2]
 
 
 def test_tick_at_the_timer_deadline_sets_a_later_deadline() -> None:

@@ -93,3 +93,13 @@ def test_node_answers_busy_when_its_queue_of_requests_is_full(world, monkeypatch
     monkeypatch.setattr(budget, "WAITING_BYTES_MAX", 10_000)
     answers = [world.answer(each) for each in world.submit(leader, *IDS)]
     assert {(each.status, each.code) for each in answers} == {(AnswerStatus.DONE, ""), (AnswerStatus.RETRY, "BUSY")}
+
+
+def test_work_of_half_a_budget_is_never_cut(world):
+    loop, clock = (leader := world.active_leader()).loop, leader.clock
+    own = budget.Budget(loop, lambda: pytest.fail("nothing had to wait"))
+    for _ in range(10):
+        with own:
+            clock._offset_ns += budget.BUDGET_NS * 4 // 10
+            assert own.has_time()
+        world.advance(0.001)

@@ -54,7 +54,7 @@ class Script:
         self.log = RaftLog([Entry(6, 2, EntryKind.NO_OP, 6, b""), Entry(7, 2, EntryKind.NO_OP, 7, b"")], 5, 1)
         self.role, self.transfer, self.is_busy = Role.FOLLOWER, None, False
         self.pending_writes: Sequence[object] = ()
-        self.last_leader_contact = 0
+        self.leader, self.last_leader_contact = "", 0
         self.configuration, self.peers = MEMBERS, []
 
     def step(self, event: Event) -> Actions:
@@ -238,7 +238,7 @@ def test_entries_on_disk_are_not_skipped_without_a_reader() -> None:
         assert witness.seen == ["stopped"]
 
 
-@pytest.mark.parametrize("cause", ["none", "applied", "restored", "notified", "woken", "time", "idle"])
+@pytest.mark.parametrize("cause", ["none", "applied", "restored", "notified", "woken", "time", "idle", "led"])
 def test_observers_miss_a_turn_only_if_it_merely_replicates(cause):
     news = {
         "applied": Actions(apply_to=6),
@@ -247,7 +247,8 @@ def test_observers_miss_a_turn_only_if_it_merely_replicates(cause):
     }
     with witnessing() as witness:
         loop = witness.make(Actions(configuration=MEMBERS), news.get(cause, Actions()))
-        loop.applier.last_applied = {"restored": 3, "idle": 7}.get(cause, 5)
+        loop.applier.last_applied = {"restored": 3, "idle": 7, "led": 7}.get(cause, 5)
+        loop.raft.leader = "n2" if cause == "led" else ""  # Its next heartbeat will cause another turn.
         witness.turn(loop)
         if cause == "time":
             witness.agenda.run_to(witness.agenda.now_ns + UNOBSERVED_NS)
@@ -256,4 +257,4 @@ def test_observers_miss_a_turn_only_if_it_merely_replicates(cause):
             loop.wake()
         witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert not loop.failed.done()
-    assert (len(loop.raft.taken), witness.turns) == (2, 1 if cause == "none" else 2)
+    assert (len(loop.raft.taken), witness.turns) == (2, 1 if cause in ("none", "led") else 2)

@@ -38,6 +38,20 @@ async def test_a_handler_uses_its_node_and_outbox_from_its_own_loop(tmp_path):
     assert result == [str(uuid.UUID(int=1)), 1, threading.get_ident()]
 
 
+async def test_a_call_from_another_loop_passes_through_a_subclass_once(tmp_path):
+    class Scaling(Node):
+        async def propose(self, command):
+            return await super().propose(Add("a", 10 * command.by))
+
+        async def read(self, query):
+            return await super().read(lambda: [query()])
+
+    async with Scaling(counting(tmp_path).settings_of("n1"), Counters()) as node:
+        await asyncio.to_thread(asyncio.run, node.propose(Add("a", 1)))
+        assert (await anext(node.entries())).command.by == 10
+        assert await asyncio.to_thread(asyncio.run, node.read(threading.get_ident)) == [threading.get_ident()]
+
+
 async def test_system_exit_in_a_task_of_a_handler_ends_only_its_command(tmp_path):
     async def leave():
         sys.exit(3)

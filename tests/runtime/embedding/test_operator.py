@@ -55,7 +55,8 @@ async def lose_the_kept_node(fleet) -> str:
     fleet.partition(kept)
     assert await answer == "ok"
     await pass_time(3)
-    assert fleet.nodes[leader].status.role == "leader"
+    # The leader may have handed over to the third node, before that one gave way too.
+    [leader] = [name for name, node in fleet.nodes.items() if name != kept and node.status.role == "leader"]
     assert "an operator has chosen" in fleet.nodes[leader].status.stalled
     return leader
 

@@ -24,13 +24,17 @@ def has(*marks, **more):
     return BLANK._replace(staged=10 + len(marks), marks=dict(enumerate(marks, 11)), **more)
 
 
-def verdict(*given, same_build=True, term_start=5, compares=True):
+def verdict(*given, **options):
+    return words(decision_of(*given, **options))
+
+
+def decision_of(*given, same_build=True, term_start=5, compares=True):
     nodes = dict(zip("abcde", given, strict=False))
     ballots = {node: each for node, each in nodes.items() if each}
     awaited, absent = [node for node in ballots if ballots[node].able], nodes.keys() - ballots.keys()
     configuration = Configuration(tuple(nodes))
     tally = Tally("a", configuration, ballots, awaited, (), absent, same_build, compares, 10, (), term_start, {})
-    return words(decide(tally))
+    return decide(tally)
 
 
 def words(decision):
@@ -97,3 +101,17 @@ def test_an_absent_voter_is_awaited_for_an_entry_of_an_earlier_term():
 def test_split_replicas_vote_only_on_whether_an_entry_fails():
     assert verdict(has(X), has(Y), BLANK, compares=False) == "tell ?"
     assert verdict(has(X), FAILED, FAILED, compares=False) == "abandon"
+
+
+@pytest.mark.parametrize(
+    ("ballots", "needed"),
+    [
+        ((has(X), has(X), has(X)), "ab"),
+        ((has(X, Y), has(X), has(X, Y)), "ac"),
+        ((has(X), has(X), has(X, is_watched=True)), "ac"),
+        ((has(Y), has(X), has(X)), "bc"),
+        ((has(X), has(X, source="c"), has(X, source="c"), has(X), has(X)), "acd"),
+    ],
+)
+def test_the_leader_goes_on_with_the_smallest_independent_majority(ballots, needed):
+    assert "".join(decision_of(*ballots).needed) == needed

@@ -1,0 +1,41 @@
+"""Lets a busy follower apply in larger batches while nothing waits for it.
+
+A batch has a fixed cost, such as the commit of a machine on disk. Where nodes share processors, that work also delays
+the nodes on which the callers wait.
+"""
+
+from __future__ import annotations
+
+LAZY_NS = 50_000_000
+"""The longest time for which committed entries are collected."""
+BUSY_ENTRIES = 8
+"""Collecting begins only if this many entries are committed together. Under a lighter load, nothing is delayed."""
+READER_NS = 1_000_000_000
+"""A node collects nothing for this long after a read, because the next read would have to wait for all of it."""
+
+
+class LazyApply:
+    def __init__(self) -> None:
+        self.until = 0
+        """When the collected entries are due; 0 if there are none."""
+        self.is_spare = False
+        """Whether the leader can settle outcomes without this node."""
+        self.subscribers = 0
+        """How many of the program's tasks wait for the next entries."""
+        self._read_until = 0
+
+    def note_read(self, now: int) -> None:
+        self._read_until = now + READER_NS
+
+    def is_watched(self, now: int) -> bool:
+        return now < self._read_until or self.subscribers > 0
+
+    def committed(self, entries: int, now: int) -> None:
+        if not self.until and self.is_spare and entries >= BUSY_ENTRIES:
+            self.until = now + LAZY_NS
+
+    def collects(self, now: int) -> bool:
+        """Whether the committed entries may wait. After False, the caller must apply them."""
+        if self.until and (now >= self.until or not self.is_spare or self.is_watched(now)):
+            self.until = 0
+        return self.until > 0
