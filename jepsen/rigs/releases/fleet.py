@@ -200,7 +200,10 @@ class Fleet(Cluster[Any]):
             # A copy is no second vote for the state of its source.
             sound = [name for name in self.names if name not in odd and self._copied_s[name] < calm_s - CONFIRMED_S]
             sound = [name for name in sound if not odd or not self._needs_copy(name)]
-            is_even = 2 * sum("logic" in program.TRAITS for program in self.programs.values()) == len(self.names)
+            changed = {name for name, program in self.programs.items() if "logic" in program.TRAITS}
+            if odd:  # Two nodes with different logic cannot outvote a third together.
+                sound = max(sorted({*sound} - changed), sorted({*sound} & changed), key=len)
+            is_even = 2 * len(changed) == len(self.names)
             if not is_even and (not odd or self.is_majority(name for name in sound if self._is_present(name))):
                 majority_s = now()
             elif is_even or not self.is_majority(sound) or now() > majority_s + ABSENT_S:
