@@ -199,6 +199,8 @@ class Ballot(NamedTuple):
     disputes: bool
     is_watched: bool = False
     """Whether the sender's program reads its state or waits for it."""
+    inherits: bool = False
+    """Whether another build than ``build`` has computed the first of ``marks``."""
 
     @property
     def term(self) -> int:

@@ -41,6 +41,8 @@ class Batch:
     """With votes, one for each of the machine's entries and each scan. Otherwise only for the entries that enqueue."""
     scanned: tuple[int, tuple[str, bytes] | None] | None = None
     """The index of the last scan, and where the next one would begin."""
+    inherited: int = 0
+    """The last entry whose mark another build has computed, before this node was restarted."""
     contradicted: int = 0
     """An abandoned entry that the machine's files have applied."""
     digest: bytes | None = None

@@ -197,7 +197,8 @@ def _outcomes(tally: Tally, ballot: Ballot, through: int, *, firm: bool) -> Outc
         marks = {index: mark & ENQUEUES for index, mark in marks.items()}
     elif not tally.same_build:
         marks = {index: without_result(mark) for index, mark in marks.items()}
-    return Outcomes(tally.decided, max(tally.decided, ballot.after), through, marks, ballot.build, firm, 0)
+    build = "" if ballot.inherits else ballot.build
+    return Outcomes(tally.decided, max(tally.decided, ballot.after), through, marks, build, firm, 0)
 
 
 def _abandoned(failed: Iterable[Ballot]) -> Abandoned:

@@ -136,14 +136,15 @@ class Judge(LoopObserver):
             if each.read_index < record and each.staged >= entry:
                 marks = {index: mark for index, mark in each.marks.items() if index < entry}
                 ballots[node] = each._replace(staged=entry - 1, marks=marks, failed_index=0)
+        voted = {node: ballots[node] for node in voters if node in ballots}
         return Tally(
             leader=raft.node_id,
             configuration=raft.configuration,
-            ballots={node: ballots[node] for node in voters if node in ballots},
+            ballots=voted,
             awaited=awaited,
             slow=self._ignored,
             absent=[node for node in voters if node in absent],
-            same_build=len(members.builds(voters)) == 1,
+            same_build=len(members.builds(voters)) == 1 and not any(each.inherits for each in voted.values()),
             compares=not self._docket.record.split,
             decided=self._decided,
             abandoned=self._docket.abandoned,

@@ -62,6 +62,7 @@ class Witness(LoopObserver):
 
     def _begin(self, index: int) -> None:
         self._from = self._marks_after = index
+        self._inherited = 0
         self._marks: Marks = {}
         """This node's own, from ``_marks_after`` on. Those that the log has recorded are dropped."""
         self._unsettled: deque[tuple[int, int]] = deque()
@@ -106,6 +107,7 @@ class Witness(LoopObserver):
 
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
+        self._inherited = max(self._inherited, batch.inherited)
         if batch.results:
             self.last_command = batch.last_index
         if batch.scanned is not None:
@@ -242,7 +244,7 @@ class Witness(LoopObserver):
     # -- giving way ---------------------------------------------------------------------------------
 
     def _differs(self, index: int, known: Outcomes) -> None:
-        scans, same_build = self._docket.scans, known.build == self._program.build
+        scans, same_build = self._docket.scans, known.build == self._program.build and index > self._inherited
         difference = f"{subject_of(index, scans)} is not the cluster's"
         if not same_build:
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
@@ -310,6 +312,7 @@ class Witness(LoopObserver):
             difference=standing.difference,
             disputes=standing.disputes,
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
+            inherits=bool(marks) and next(iter(marks)) <= self._inherited,
         )
 
     def is_firm_since(self, index: int) -> bool:

@@ -97,6 +97,7 @@ class DiskState(Generic[C, R]):
                     is_own = newest.build == self.applier.program.build
                     marks = newest.marks or {}
                     self._replayed_marks |= marks if is_own else {at: without_result(marks[at]) for at in marks}
+                    self._inherited = self._inherited if is_own else reached
         self.was_empty = newest is None and self.damage is None
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
@@ -131,6 +132,7 @@ class DiskState(Generic[C, R]):
         self._replayed: dict[int, Executed] = {}
         self._replayed_enqueued: dict[int, Sequence[Enqueued]] = {}
         self._replayed_marks: Marks = {}
+        self._inherited = 0
 
     def adopt(
         self, head: Head | None, ids: Ids, read: Callable[[Callable[[Iterator[bytes]], None]], None], is_wrong: bool
@@ -262,6 +264,7 @@ class DiskState(Generic[C, R]):
         applier.enqueued = self._replayed_enqueued.pop(index, ())
         if mark := self._replayed_marks.pop(index, 0):
             batch.marks[index] = mark
+            batch.inherited = min(index, self._inherited)
         if executed := applier.executed:
             self._last = entry
             if index in applier.orders.abandoned and executed[0] not in (Status.ABANDONED, Status.INVALID):

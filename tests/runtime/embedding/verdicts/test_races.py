@@ -103,6 +103,28 @@ async def test_a_success_that_only_one_of_two_equal_programs_has_is_reported():
 
 
 @simulated
+async def test_a_mark_from_before_a_release_does_not_split_the_replicas():
+    def doubling(db, context: ApplyContext, item: str) -> int:
+        return add(db, item, 2)
+
+    async with Stores(corrected, doubling, corrected) as fleet:
+        await fleet.transfer_leadership("n1")
+        await pass_time(3)
+        fleet.nodes["n1"]._started.server.court.judge._is_deciding = True  # Nothing is settled.
+        await fleet.stop("n3")
+        proposing = asyncio.ensure_future(fleet.nodes["n1"].propose("tea", timeout_s=0.1))
+        await asyncio.gather(proposing, return_exceptions=True)
+        await fleet.stop("n1", "n2", hand_over=False)
+        fleet.programs = dict.fromkeys(fleet.names, fleet.programs["n2"])
+        await fleet.start("n1", "n2")
+        await fleet.nodes["n1"].propose("jam", id="jam")
+        await fleet.start("n3")
+        await pass_time(10)
+        assert "split" not in await fleet.findings()
+        assert await fleet.stocks() in ({"tea": 1, "jam": 2}, {"tea": 2, "jam": 2})
+
+
+@simulated
 async def test_a_learner_of_a_program_that_stores_chance_serves_in_the_end():
     chance = count()
 
