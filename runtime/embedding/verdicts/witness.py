@@ -173,10 +173,7 @@ class Witness(LoopObserver):
         if peer == self._loop.raft.leader and not self._loop.applier.stalled:
             self._needs_reading = max(self._needs_reading, outcomes.read_index)
             self._told = outcomes.through
-            lazy = self._loop.lazy
-            lazy.is_spare = self._loop.raft.node_id in outcomes.spare
-            if lazy.until and not lazy.is_spare:
-                self._loop.wake()
+            self._loop.lazy.is_spare = self._loop.raft.node_id in outcomes.spare
             self._early.append(outcomes)
             has_waited = bool(self._unsettled)
             self._learn()

@@ -33,6 +33,8 @@ async def test_a_follower_awaits_the_commands_and_a_repeat_names_the_same(on_dis
         applied = await node.propose(Pay("ann", lane="a", times=20), id="w")
         assert [await each.result() for each in applied.commands] == ["paid ann"] * 20
         assert shop.paid == [each.operation_id for each in applied.commands]
+        loop = node._started.server.loop
+        assert loop.lazy.is_watched(loop.now())
         assert list(asdict(pickle.loads(pickle.dumps(applied)))) == ["result", "index", "term", "replayed"]
         assert (await shop.client.get(shop.paid[0])).enqueued_by == applied.index
         await shop.endings()

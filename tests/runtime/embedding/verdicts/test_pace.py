@@ -102,6 +102,18 @@ async def test_a_subscriber_gets_its_entries_at_once_however_long_it_has_waited(
 
 
 @simulated
+async def test_a_follower_that_is_read_hears_of_commits_at_once_although_it_is_too_slow_to_count():
+    async with busy() as (fleet, leader, _, spare):
+        fleet.delay(spare, 0.001)
+        await fleet.nodes[spare].read(stock)
+        await pass_time(0.3)
+        for _ in range(2):
+            index = await burst(leader)
+            await pass_time(0.004)
+        assert behind(fleet, index) == []
+
+
+@simulated
 async def test_the_loss_of_the_needed_follower_delays_one_batch():
     async with busy() as (fleet, leader, needed, _):
         await fleet.stop(needed)
