@@ -52,6 +52,8 @@ class DiskState(Generic[C, R]):
     """A machine on disk together with its ids. Only the machine's thread changes it."""
 
     _home: Home
+    _inherited: int
+    """Another build has stored the bookmarks up to this index."""
 
     def __init__(self, machine: DiskStateMachine[C, R], applier: ProposalApplier[C, R]) -> None:
         self._machine = machine
