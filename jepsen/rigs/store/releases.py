@@ -17,6 +17,7 @@ from typing import Any
 from ....base.errors import CheckFailed
 from . import serving, store
 from .programs import Programs
+from .serving import TOO_OLD
 
 GAVE_WAY = "state_differs"
 """The event that a node logs when it finds its state wrong."""
@@ -129,7 +130,7 @@ class Deployment(Programs):
             return any(word in error["error"] for word in ("dozen", "gross", "UNIQUE constraint failed: index 'one'"))
         if error["event"] == "needs_attention":
             return error["cause"] in ("abandoned", "migration-failed", "node-stalled")
-        return error["event"] in (GAVE_WAY, "applying_stalled")
+        return error["event"] in (GAVE_WAY, "applying_stalled", TOO_OLD)
 
     def _check_running(self) -> None:
         for node in sorted(self._should_run - set(self.running())):

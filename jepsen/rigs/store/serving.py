@@ -13,7 +13,9 @@ from typing import Any
 
 import structlog
 
-from fencepost import FencepostError, Node
+from fencepost import FencepostError, MachineTooOld, Node
+
+TOO_OLD = "program_too_old"
 
 
 def arguments() -> argparse.Namespace:
@@ -44,8 +46,12 @@ async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitab
 
     terminated = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
-    async with node:
-        with closing(await asyncio.start_server(respond, "127.0.0.1", port)):
-            ends = [asyncio.ensure_future(node.stopped()), asyncio.ensure_future(terminated.wait())]
-            done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            await asyncio.gather(*done)
+    try:
+        async with node:
+            with closing(await asyncio.start_server(respond, "127.0.0.1", port)):
+                ends = [asyncio.ensure_future(node.stopped()), asyncio.ensure_future(terminated.wait())]
+                done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.gather(*done)
+    except MachineTooOld as error:  # The story may have caused this, and each line of a traceback counts as an error.
+        structlog.get_logger().error(TOO_OLD, error=error.message)
+        raise SystemExit(1) from error
