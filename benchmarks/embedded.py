@@ -109,7 +109,7 @@ async def measure_etcd(callers: int, seconds: float) -> Rates:
 async def run(callers: int, seconds: float, rounds: int, beside: Path | None = None) -> list[dict[str, Any]]:
     contenders = {"fencepost": partial(measure_library, "fencepost", ["write", "read"], callers, seconds)}
     if beside:
-        contenders[beside.name] = partial(contenders["fencepost"], beside)
+        contenders[str(beside)] = partial(contenders["fencepost"], beside)
     if find_spec("pysyncobj") is None:
         print("PySyncObj is not measured. To have it:  pip install pysyncobj", file=sys.stderr)
     else:

@@ -90,11 +90,12 @@ async def run(callers: int, seconds: float, rounds: int, beside: Path | None = N
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--costs", action="store_true", help="measure what comparing and raising commands cost")
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--costs", action="store_true", help="measure what comparing and raising commands cost")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--callers", type=int, default=64, help="each has one operation outstanding")
-    parser.add_argument("--beside", type=checkout, metavar="CHECKOUT", help=BESIDE_HELP)
+    modes.add_argument("--beside", type=checkout, metavar="CHECKOUT", help=BESIDE_HELP)
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
     if not arguments.costs and etcd.missing():
