@@ -14,7 +14,7 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ...peer_reports import PeerReports
 from ...ports import PeerNetwork
-from ..applying.marks import Marks, pack
+from ..applying.marks import Marks, behind, pack
 from .decide import Settle, Tally, Wait, decide, split_for
 from .docket import Docket
 from .members import Members
@@ -234,7 +234,7 @@ class Judge(LoopObserver):
                 break
             marks |= each.marks
             through, firm = each.through, firm and each.firm
-        marks = {index: mark for index, mark in marks.items() if index > after}
+        marks = behind(marks, after)
         if len(marks) > (fitting := max(self._loop.raft.options.entry_bytes_max // _RECORD_BYTES_OF_MARK - 10, 1)):
             marks = dict(islice(marks.items(), fitting))
             through = max(marks)

@@ -115,7 +115,7 @@ class DiskReads:
                 query.answer.set_result((None, self._loop.applier.last_applied, None))
             return
         self._waiting.append(query)
-        if len(self._waiting) == 1 or (self._orphans and self.is_blocked):
+        if len(self._waiting) == 1 or self.is_blocked:
             self._loop.soon(self._dispatch)
 
     def _dispatch(self, threads: int = 1) -> None:
