@@ -109,3 +109,10 @@ def test_older_clients_get_long_numbers_as_strings():
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
 def test_text_is_decoded_from_common_encodings_and_line_endings(encoding):
     assert values.decode_text("a = 'é'\r\nb\rc".encode(encoding)) == "a = 'é'\nb\nc"
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_an_integer_with_too_many_digits_is_refused_within_a_record_too(sign):
+    assert values.plain({"a": [sign * 10**4299]}) == {"a": [sign * 10**4299]}
+    with pytest.raises(values.InvalidValue, match=r"more than 4300 digits at \$\.a\[0\]"):
+        values.plain({"a": [sign * 10**4300]})

@@ -152,9 +152,10 @@ def test_damage_is_remembered_if_its_repair_is_cut_short(path, monkeypatch):
         copy = copy_of(machine)
         flip(path, contents(path).index(b"row-30-") + 10)
         machine._mark_damaged()
-        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012 - a patch
+        with monkeypatch.context() as patch:
             patch.setattr(Path, "replace", lambda *names: signal.raise_signal(signal.SIGINT))
-            machine.restore([copy], 1, b"")
+            with pytest.raises(KeyboardInterrupt):
+                machine.restore([copy], 1, b"")
     with pytest.raises(StateDamaged), reopened(path):
         pass
 

@@ -102,12 +102,14 @@ async def test_a_success_that_only_one_of_two_equal_programs_has_is_reported():
         assert "differs on n1 and on n2" in (await fleet.findings())["split"]
 
 
+@pytest.mark.parametrize("n1_is_older", [True, False])
 @simulated
-async def test_a_mark_from_before_a_release_does_not_split_the_replicas():
+async def test_a_mark_from_before_a_release_does_not_split_the_replicas(n1_is_older):
     def doubling(db, context: ApplyContext, item: str) -> int:
         return add(db, item, 2)
 
-    async with Stores(corrected, doubling, corrected) as fleet:
+    applies = (corrected, doubling) if n1_is_older else (doubling, corrected)
+    async with Stores(*applies, corrected) as fleet:
         await fleet.transfer_leadership("n1")
         await pass_time(3)
         fleet.nodes["n1"]._started.server.court.judge._is_deciding = True  # Nothing is settled.
@@ -115,7 +117,7 @@ async def test_a_mark_from_before_a_release_does_not_split_the_replicas():
         proposing = asyncio.ensure_future(fleet.nodes["n1"].propose("tea", timeout_s=0.1))
         await asyncio.gather(proposing, return_exceptions=True)
         await fleet.stop("n1", "n2", hand_over=False)
-        fleet.programs = dict.fromkeys(fleet.names, fleet.programs["n2"])
+        fleet.programs = dict.fromkeys(fleet.names, fleet.release(doubling))
         await fleet.start("n1", "n2")
         await fleet.nodes["n1"].propose("jam", id="jam")
         await fleet.start("n3")
