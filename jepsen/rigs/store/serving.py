@@ -53,5 +53,5 @@ async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitab
                 done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
                 await asyncio.gather(*done)
     except MachineTooOld as error:  # The story may have caused this, and each line of a traceback counts as an error.
-        structlog.get_logger().error(TOO_OLD, error=error.message)
+        print(json.dumps({"event": TOO_OLD, "level": "error", "error": error.message}), flush=True)
         raise SystemExit(1) from error
