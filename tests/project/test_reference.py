@@ -1,4 +1,4 @@
-"""docs/reference/ is up to date and complete."""
+"""The generated pages of docs/reference/ are up to date and complete."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from . import facts, python_reference, reference, state_diagram
 
 def test_the_pages_are_up_to_date() -> None:
     written = {page.name: page.read_text(encoding="utf-8") for page in reference.FOLDER.iterdir()}
-    assert written == reference.pages(), "run: python -m tests.project.reference"
+    generated = {name: text for name, text in written.items() if text.startswith(reference.NOTICE)}
+    assert generated == reference.pages(), "run: python -m tests.project.reference"
 
 
 def test_fields_that_a_type_checker_sees_differently_are_listed() -> None:
