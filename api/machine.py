@@ -47,7 +47,7 @@ class AbandonedEntry(Struct):
 
 
 class MachineFindings(Struct):
-    """`abandoned` has the latest of the `abandoned_count` commands. `split` is empty unless the replicas are split."""
+    """`abandoned` has the latest of the `abandoned_count` proposals. `split` is empty unless the replicas are split."""
 
     abandoned: list[AbandonedEntry]
     abandoned_count: int
@@ -118,4 +118,4 @@ class ShrinkRequested(Struct):
 
 @method("machine.shrink", OPERATE, audited=True, writes=True, idempotent=False)
 class ShrinkMachine(Timed[ShrinkRequested]):
-    """Make each member write the file of its `SqliteMachine` anew. Commands wait meanwhile."""
+    """Make each member write the file of its `SqliteMachine` anew. Proposals wait meanwhile."""

@@ -416,7 +416,7 @@ class OutcomeUnknown(ClientError):
 
 
 class OperationIdReused(ClientError):
-    """The operation id belongs to another command. Nothing was executed for this one."""
+    """The operation id belongs to another command or proposal. Nothing was executed for this one."""
 
     code = "OPERATION_ID_REUSED"
     outcome = Outcome.REFUSED
@@ -478,7 +478,7 @@ class FieldUnknown(CommandInvalid):
 
 
 class ProposalRejected(ClientError):
-    """The machine has refused the command. Raise it in ``apply``, and ``propose`` raises it too."""
+    """The machine has refused the proposal. Raise it in ``apply``, and ``propose`` raises it too."""
 
     code = "PROPOSAL_REJECTED"
     outcome = Outcome.REFUSED
@@ -486,7 +486,7 @@ class ProposalRejected(ClientError):
 
 
 class ProposalAbandoned(ClientError):
-    """``apply`` raised an exception, and the log records that no node applies the command. Nothing was changed."""
+    """``apply`` raised an exception, and the log records that no node applies the proposal. Nothing was changed."""
 
     code = "PROPOSAL_ABANDONED"
     outcome = Outcome.REFUSED

@@ -103,7 +103,7 @@ groups:
         expr: max by (job) (fencepost_machine_abandoned_commands) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "The state machine of {{ $labels.job }} has raised exceptions for commands"}
+        annotations: {summary: "The state machine of {{ $labels.job }} has raised exceptions for proposals"}
       - alert: FencepostReplicasSplit
         expr: max by (job) (fencepost_machine_split) == 1
         for: 1m

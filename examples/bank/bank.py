@@ -47,8 +47,8 @@ def pay(context: EffectContext, withdrawal: Withdraw) -> str:
     return receipt
 
 
-def apply(db: Connection, context: ApplyContext, command: Deposit | Withdraw | Settled) -> None:
-    match command:
+def apply(db: Connection, context: ApplyContext, proposal: Deposit | Withdraw | Settled) -> None:
+    match proposal:
         case Deposit(account, cents):
             db.execute("INSERT OR IGNORE INTO accounts VALUES (?, 0)", (account,))
             add(db, account, cents)
@@ -56,7 +56,7 @@ def apply(db: Connection, context: ApplyContext, command: Deposit | Withdraw | S
             if balance(db, account) < cents:
                 raise ProposalRejected(f"{account} has less than {cents} cents")
             add(db, account, -cents)
-            payout_id = pay.enqueue(context, command)  # The debit and the payout commit together.
+            payout_id = pay.enqueue(context, proposal)  # The debit and the payout commit together.
             db.execute("INSERT INTO payouts VALUES (?, ?, ?, 'pending')", (payout_id, account, cents))
         case Settled(ending):
             settle(db, ending.command_id, ending.state)

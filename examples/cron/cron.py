@@ -47,10 +47,10 @@ class LastTicks:
     def __init__(self) -> None:
         self.last: dict[str, int] = {}
 
-    def apply(self, context: ApplyContext, command: Tick) -> None:
-        if command.tick == self.last.get(command.schedule, command.tick - 1) + 1:
-            self.last[command.schedule] = command.tick
-            run.enqueue(context, command, id=f"{command.schedule}@{command.tick}", lane=command.schedule)
+    def apply(self, context: ApplyContext, proposal: Tick) -> None:
+        if proposal.tick == self.last.get(proposal.schedule, proposal.tick - 1) + 1:
+            self.last[proposal.schedule] = proposal.tick
+            run.enqueue(context, proposal, id=f"{proposal.schedule}@{proposal.tick}", lane=proposal.schedule)
 
     def snapshot(self) -> Iterable[bytes]:
         return [msgspec.msgpack.encode(self.last)]

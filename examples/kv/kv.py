@@ -39,10 +39,10 @@ class Store:
     def __init__(self) -> None:
         self.data: dict[str, str] = {}
 
-    def apply(self, index: int, term: int, command: Set | Swap) -> bool:
-        if isinstance(command, Swap) and self.data.get(command.key) != command.old:
+    def apply(self, index: int, term: int, proposal: Set | Swap) -> bool:
+        if isinstance(proposal, Swap) and self.data.get(proposal.key) != proposal.old:
             return False
-        self.data[command.key] = command.value
+        self.data[proposal.key] = proposal.value
         return True
 
     def snapshot(self) -> Iterable[bytes]:
@@ -55,8 +55,8 @@ class Store:
 async def answer(node: Node[Set | Swap, bool], store: Store, request_id: str, words: list[str]) -> object:
     if words[0] == "get":
         return await node.read(lambda: store.data.get(words[1]))  # Linearizable on any node.
-    command = Set(*words[1:]) if words[0] == "set" else Swap(*words[1:])
-    return (await node.propose(command, id=request_id)).result
+    proposal = Set(*words[1:]) if words[0] == "set" else Swap(*words[1:])
+    return (await node.propose(proposal, id=request_id)).result
 
 
 async def serve(name: str, follow: Callable[..., Awaitable[None]] | None = None) -> object:
@@ -81,7 +81,7 @@ async def serve(name: str, follow: Callable[..., Awaitable[None]] | None = None)
 async def ask(words: list[str]) -> object:
     line = json.dumps([str(uuid.uuid4()), *words]).encode() + b"\n"
     async with asyncio.timeout(30):
-        while True:  # Try each node with the same id, so that the command is applied once.
+        while True:  # Try each node with the same id, so that the proposal is applied once.
             for address in STORES.values():
                 with suppress(OSError):
                     reader, writer = await asyncio.open_connection(*address.split(":"))

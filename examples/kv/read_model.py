@@ -24,7 +24,7 @@ CREATE TABLE IF NOT EXISTS position (incarnation INTEGER, log_index INTEGER);
 
 
 async def follow(node: Node[Set | Swap, bool], store: Store) -> None:
-    """Apply each command once. The position is saved in the same transaction as the data, so a crash loses nothing."""
+    """Apply each proposal once. The position is saved in the same transaction as the data, so a crash loses nothing."""
     with closing(sqlite3.connect(f"{node.status.node_id}.db")) as database:
         database.executescript(SCHEMA)
         # A restored cluster has a new incarnation, and uses the log indexes after its backup again.
@@ -42,12 +42,12 @@ async def follow(node: Node[Set | Swap, bool], store: Store) -> None:
                 index = await rebuild(node, store, database)
 
 
-def write(database: sqlite3.Connection, command: Set | Swap) -> None:
-    if isinstance(command, Set):
-        database.execute("REPLACE INTO pairs VALUES (?, ?)", [command.key, command.value])
+def write(database: sqlite3.Connection, proposal: Set | Swap) -> None:
+    if isinstance(proposal, Set):
+        database.execute("REPLACE INTO pairs VALUES (?, ?)", [proposal.key, proposal.value])
     else:
         swap = "UPDATE pairs SET value = ? WHERE key = ? AND value = ?"
-        database.execute(swap, [command.value, command.key, command.old])
+        database.execute(swap, [proposal.value, proposal.key, proposal.old])
 
 
 async def rebuild(node: Node[Set | Swap, bool], store: Store, database: sqlite3.Connection) -> int:

@@ -81,7 +81,7 @@ def check_state_machine(
 ) -> None:
     """Apply the ``examples`` in order to machines from ``make``, and raise :class:`StateMachineFaulty` if they differ.
 
-    The commands are applied twice in this process, and in two others that have other hash seeds, a later date and,
+    The proposals are applied twice in this process, and in two others that have other hash seeds, a later date and,
     with ``other_zones``, other time zones. Snapshots are restored into new and used machines, which must then continue
     like the original.
 
@@ -91,7 +91,7 @@ def check_state_machine(
     else pass ``other_processes=False``. Only what the examples exercise can be found.
 
     The examples run under the machine's ``machine_version``. To give its migrations some data, pass ``earlier``, which
-    maps older versions to the commands that are applied under them.
+    maps older versions to the proposals that are applied under them.
 
     For a :class:`DiskStateMachine`, ``make`` takes a path, and ``state`` takes a view and returns its data. That is
     optional for SQLite and for plain values. The check also covers batches, bookmarks, rejections, views, restarts, and
@@ -120,7 +120,7 @@ def check_state_machine(
 
 def _entries(machine: Any, codec: Codec[Any], examples: list[Any], earlier: Mapping[int, Iterable[Any]]) -> list[bytes]:
     if not examples:
-        raise ConfigurationError("check_state_machine needs at least one command")
+        raise ConfigurationError("check_state_machine needs at least one proposal")
     newest = declared_version(machine)
     if unknown := [version for version in earlier if version not in range(1, newest)]:
         raise ConfigurationError(
@@ -131,7 +131,7 @@ def _entries(machine: Any, codec: Codec[Any], examples: list[Any], earlier: Mapp
         if version > 1:
             entries.append(encode_version(version))
         for each in examples if version == newest else earlier.get(version, ()):
-            entries.append(encode_envelope(Envelope("", None, checked(codec, each, "command"))))
+            entries.append(encode_envelope(Envelope("", None, checked(codec, each, "proposal"))))
     return entries
 
 

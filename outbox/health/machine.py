@@ -16,7 +16,7 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
     record, found = facts.machine, partial(Finding, "cluster", facts.cluster_id, Severity.ATTENTION)
     if record.abandoned:
         last, count = record.abandoned[-1], record.abandoned_count
-        how_many = "a command was" if count == 1 else f"{count:,} commands were"
+        how_many = "a proposal was" if count == 1 else f"{count:,} proposals were"
         message = f"{how_many} abandoned, because apply raised; at entry {last.index}, {last.error}"
         yield found("abandoned", message, f"correct the program, then:  {_DISMISS}")
     if (failed := record.failed_migration) and failed.version > facts.machine_version:

@@ -86,7 +86,7 @@ def of_reports(nodes: Sequence[NodeFacts], clocks: Clocks | None) -> Iterator[Fi
     for node in nodes:
         yield from _of_node(node)
         if node.has_machine is False and any(each.has_machine for each in nodes):
-            message = f"the application's state machine is missing on {node.node}, which its first command will stop"
+            message = f"the application's state machine is missing on {node.node}, which its first proposal will stop"
             yield Finding("node", node.node, Severity.NOTICE, "machine-missing", message, "run the application there")
     for name, skew_s in ((name, clocks.skew_s[name]) for name in clocks.skewed) if clocks else ():
         message = f"clock skew: {name} is {span_text(skew_s)} {'ahead of' if skew_s > 0 else 'behind'} the majority"

@@ -118,7 +118,7 @@ class Outbox(OutboxResources):
 
         ``on_end`` is the effect that receives an :class:`Ending` whenever a command of this effect ends. With
         ``on_end_in_lane``, the follow-ups of one lane run one at a time, in the order in which their commands ended.
-        To give the endings to the state machine, pass a class or function that makes its command from an ``Ending``.
+        To give the endings to the state machine, pass a class or function that makes its proposal from an ``Ending``.
 
         Raises :class:`ConfigurationError`.
         """
@@ -205,7 +205,7 @@ class Outbox(OutboxResources):
         return effect
 
     def timer(self, command: type[P], *, name: str | None = None) -> Effect[P, None]:
-        """An effect without a handler, whose payload is a ``command`` of the state machine.
+        """An effect without a handler, whose payload is a proposal for the state machine, of the type ``command``.
 
         Enqueue it with ``not_before``, and the machine applies the payload exactly once, from that time on. A timer
         that is due can arrive although it was cancelled. Waiting timers refer to ``name``, which defaults to the

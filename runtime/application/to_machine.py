@@ -1,4 +1,4 @@
-"""An ``on_end`` that makes a command of the state machine from each ending."""
+"""An ``on_end`` that makes a proposal for the state machine from each ending."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def from_payload(name: str, make: ToMachine, payload: Any, result: Any) -> Calla
         parameter = ""
     if not parameter or inspect.iscoroutinefunction(make):
         raise ConfigurationError(
-            f"effect {name!r}: on_end must be an effect, or make a command of the state machine",
-            next_step="for a command, pass a class or a plain function that takes an Ending as its only argument",
+            f"effect {name!r}: on_end must be an effect, or make a proposal for the state machine",
+            next_step="for a proposal, pass a class or a plain function that takes an Ending as its only argument",
         )
     decoder = cache(lambda: typed_decoder(Ending[payload, result]))
 

@@ -1,4 +1,4 @@
-"""Serialisation of a state machine's commands and results."""
+"""Serialisation of a state machine's proposals and results."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Codec(Protocol[T]):
     """Encodes values as bytes and decodes them.
 
     The bytes are stored in the log, so later versions must be able to decode them. Equal values should encode to equal
-    bytes, because commands with the same id are compared by their encoding.
+    bytes, because proposals with the same id are compared by their encoding.
     """
 
     def encode(self, value: T) -> bytes:

@@ -63,8 +63,9 @@ class Node(Generic[C, R]):
 
     ``settings`` is a :class:`NodeSettings` or the path of a configuration file, which may also define resources.
     ``machine`` is a :class:`DiskStateMachine`, or a :class:`StateMachine` in its initial state; one that an earlier
-    node used is reset to its initial snapshot. ``commands`` and ``results`` are its codecs, by default msgpack for the
-    types in the annotations of ``apply``. Methods may be called from any event loop in the process.
+    node used is reset to its initial snapshot. ``commands`` and ``results`` are the codecs of its proposals and
+    results, by default msgpack for the types in the annotations of ``apply``. Methods may be called from any event loop
+    in the process.
 
     If the disk or the state machine fails, the node stops and pending calls fail. The error is raised by
     :meth:`stopped`, by later calls, and on leaving ``async with``.
@@ -119,7 +120,7 @@ class Node(Generic[C, R]):
 
         ``on_error`` says what follows an exception in ``apply`` or a migration. A :class:`SqliteMachine` abandons that
         entry by default. Other machines stop by default, and are rebuilt if they abandon one. ``skip_entries`` are the
-        log indexes of commands to abandon without trying them; give it to every node. With ``hold_version``, the
+        log indexes of proposals to abandon without trying them; give it to every node. With ``hold_version``, the
         machine's version rises only on ``fencepost machine upgrade``.
         """
         self._configuration = configuration_of(settings)
@@ -281,7 +282,7 @@ class Node(Generic[C, R]):
         running.check()
         return running
 
-    # -- commands -----------------------------------------------------------------------------------
+    # -- proposals -----------------------------------------------------------------------------------
 
     async def propose(
         self,
@@ -291,9 +292,9 @@ class Node(Generic[C, R]):
         timeout_s: Duration | None = None,
         timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
     ) -> Applied[R]:
-        """Commit and apply ``command``. Works on any node. ``timeout_s``, or ``timeout``, defaults to 30 seconds.
+        """Commit and apply a proposal. Works on any node. ``timeout_s``, or ``timeout``, defaults to 30 seconds.
 
-        With an ``id`` the command is applied once, across nodes, failovers and restarts, and repeats return the first
+        With an ``id`` the proposal is applied once, across nodes, failovers and restarts, and repeats return the first
         result until the id expires (:class:`Retention`). Without one, a lost response leaves the outcome unknown.
 
         Raises :class:`CommandInvalid`, :class:`OperationIdReused` or :class:`OperationIdExpired` (refused);
@@ -307,7 +308,7 @@ class Node(Generic[C, R]):
         if self._machine is None:
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
         operation_id = check_id(id)
-        data = checked(self._commands, command, "command")
+        data = checked(self._commands, command, "proposal")
         entry = encode_envelope(Envelope(operation_id, self._retention if operation_id else None, data))
         fields = self._fields
         wrapped = None if fields is None else lambda: wrap(entry, fields.dispensable(data))
@@ -426,7 +427,7 @@ class Node(Generic[C, R]):
 
     @iterates_on_owner_loop
     async def entries(self, start: int = 1) -> AsyncGenerator[LogEntry[C], None]:
-        """Yield the commands that the state machine applied, from log index ``start``, until the node closes.
+        """Yield the proposals that the state machine applied, from log index ``start``, until the node closes.
 
         Repeated and refused proposals are left out. Raises :class:`NotFound` if the entries have been compacted;
         :meth:`read_with_index` then gives a state to continue from.

@@ -53,15 +53,15 @@ class ApplyContext(msgspec.Struct, frozen=True, dict=True):
 
 
 class StateMachine(Protocol[C_contra, R_co]):
-    """Application state in memory, replicated by applying the same commands in the same order on every node.
+    """Application state in memory, replicated by applying the same proposals in the same order on every node.
 
-    The methods are called on the node's loop. To refuse a command, raise :class:`ProposalRejected` before
+    The methods are called on the node's loop. To refuse a proposal, raise :class:`ProposalRejected` before
     changing anything. Any other exception stops every node, unless ``on_error`` says otherwise.
-    ``apply`` may also take ``(context, command)``, with an :class:`ApplyContext`.
+    ``apply`` may also take ``(context, proposal)``, with an :class:`ApplyContext`.
     """
 
     def apply(self, index: int, term: int, command: C_contra) -> R_co:
-        """Apply a committed command. Must be deterministic: no I/O, clock or randomness."""
+        """Apply a committed proposal. Must be deterministic: no I/O, clock or randomness."""
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the current state as chunks of bytes.
@@ -101,7 +101,7 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
     """The base class of a state that outlives the process. The node goes on from what it has applied.
 
     Beside its state, the machine stores the node's *bookmarks*. A bookmark is opaque bytes under a log index, and holds
-    the position and the results of one batch of commands.
+    the position and the results of one batch of proposals.
 
     The node calls all methods except :meth:`view` on one thread of their own. An exception stops the node, except where
     a method says otherwise. Raise :class:`OSError` or :class:`StorageError` if the disk is full or has failed.
@@ -109,7 +109,7 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
 
     _disk_errors: tuple[type[Exception], ...] = (StorageError, OSError)
     _undoes = False
-    """Whether a command that raises leaves the batch as it was."""
+    """Whether a proposal that raises leaves the batch as it was."""
     _compares = False
     """Whether the machine has ``_written`` and ``_scan``, as ``SqliteMachine`` does."""
     _library = ""
@@ -120,9 +120,9 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
 
     @abstractmethod
     def apply(self, context: ApplyContext, command: C_contra) -> R_co:
-        """Apply a command in the transaction of the current batch, and begin one if needed. Must be deterministic.
+        """Apply a proposal in the transaction of the current batch, and begin one if needed. Must be deterministic.
 
-        For a business error, undo the command's own changes and raise :class:`ProposalRejected`.
+        For a business error, undo the proposal's own changes and raise :class:`ProposalRejected`.
         """
 
     @abstractmethod
@@ -185,7 +185,7 @@ AnyMachine = StateMachine[C_contra, R_co] | ContextMachine[C_contra, R_co] | Dis
 
 
 def takes_context(machine: Any) -> bool:
-    """Whether ``apply`` takes ``(context, command)``, and not ``(index, term, command)``."""
+    """Whether ``apply`` takes ``(context, proposal)``, and not ``(index, term, proposal)``."""
     if isinstance(machine, DiskStateMachine):
         return True
     try:

@@ -48,7 +48,7 @@ class RunningNode:
         if (earlier := _HOSTS.get(directory)) is not None and earlier.is_closing:
             raise DirectoryLocked(
                 f"an earlier node of this process is still using {earlier.applier.name}",
-                next_step="close that node and wait for its last command or query to end, or restart the process",
+                next_step="close that node and wait for its last proposal or query to end, or restart the process",
             ) from BlockingIOError()  # With this cause, the start waits as it does for any lock.
         server = Server(configuration, extensions=extensions, loads_later=True)
         _STARTED.add(server)

@@ -38,15 +38,16 @@ class Applied(_HasCommands, Generic[R_co]):
 
 @dataclass(frozen=True, slots=True)
 class LogEntry(Generic[C_co]):
-    """A command that the state machine applied, with its position in the log."""
+    """A proposal that the state machine applied, with its position in the log."""
 
     index: int
     term: int
     time_ns: int
     """Cluster time, nanoseconds since the Unix epoch."""
     operation_id: str
-    """Empty if the command was proposed without an id."""
+    """Empty if the proposal had no id."""
     command: C_co
+    """The proposal, as ``apply`` received it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -118,7 +118,7 @@ def _machine(out: _Scrape, node: WiredNode) -> None:
     supported = out.gauge("machine_version_supported", "The version of this program's state machine.")
     held = out.gauge("machine_version_held_back", "1 for each member, or `feature level`, that holds the version back.")
     stalled = out.gauge("applying_stalled", "1 while an embedded state machine cannot apply the log.")
-    abandoned = out.gauge("machine_abandoned_commands", "Commands that were abandoned, and are not dismissed.")
+    abandoned = out.gauge("machine_abandoned_commands", "Proposals that were abandoned, and are not dismissed.")
     split = out.gauge("machine_split", "1 while the replicas of an embedded state machine differ without a majority.")
     if node.court is not None:
         abandoned.add(node.court.docket.record.abandoned_count)

@@ -382,15 +382,15 @@ LIMITS = {
         ("runtime.embedding.applying.program:MACHINE_VERSION_MAX", "`machine_version`", "The start fails"),
         (
             "runtime.embedding.applying.program:KINDS_BYTES_MAX",
-            "Tags of all kinds of command",
+            "Tags of all kinds of proposal",
             "Below feature level 7, new kinds are not refused",
         ),
         (
             "runtime.embedding.applying.features:FEATURES_MAX",
-            "Kinds and fields of commands",
+            "Kinds and fields of proposals",
             "New ones are not refused",
         ),
-        ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned commands listed", "Only counted"),
+        ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned proposals listed", "Only counted"),
         ("runtime.embedding.hosts.staging:AHEAD_ENTRIES_MAX", "Entries that wait for votes", "The machine waits"),
         ("raft.node.apply.lazy:LAZY_NS", "Time that a spare follower collects entries", "It applies them"),
         ("runtime.embedding.hosts.disk.reads:THREADS_MAX", "Queries that run at once", "They wait"),

@@ -40,7 +40,7 @@ def _ask(session: Session, request: Request[R]) -> R:
     examples=("fencepost machine status", "fencepost machine status -o json"),
     short_help="Show the members' programs, and what has failed.",
     help="Show each member's program and the one that the cluster has admitted, what holds the version back, the "
-    "abandoned commands, a failed migration, and whether the replicas differ.",
+    "abandoned proposals, a failed migration, and whether the replicas differ.",
 )
 def status(session: Session) -> None:
     body = _ask(session, GetMachine())
@@ -101,9 +101,9 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
 @subcommand(
     examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
     short_help="End the findings, and retry a failed migration.",
-    help="End the findings that 'machine status' shows. Abandoned commands stay abandoned. A failed migration is tried "
-    "again. Split replicas are compared again: a node that differs from a majority then takes a copy, and without a "
-    "majority the finding returns.",
+    help="End the findings that 'machine status' shows. Abandoned proposals stay abandoned. A failed migration is "
+    "tried again. Split replicas are compared again: a node that differs from a majority then takes a copy, and "
+    "without a majority the finding returns.",
 )
 def dismiss(session: Session) -> None:
     found = _ask(session, DismissFindings())
@@ -187,13 +187,13 @@ def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     examples=("fencepost machine shrink", "fencepost machine shrink --yes"),
     short_help="Write each member's SQLite file anew.",
     help="Make each member write its file anew, without free pages and without the remains of deleted rows, and wait "
-    "for that. Rows and rowids stay as they are, and afterwards the file shrinks by itself. Commands wait meanwhile. A "
-    "member needs room for a second file; without that, it goes on with the old one.",
+    "for that. Rows and rowids stay as they are, and afterwards the file shrinks by itself. Proposals wait meanwhile. "
+    "A member needs room for a second file; without that, it goes on with the old one.",
 )
 @yes_option
 def shrink(session: Session, yes: bool) -> None:
     if at_terminal() and not yes:
-        confirm("Rewrite the members' files, and let commands wait meanwhile")
+        confirm("Rewrite the members' files, and let proposals wait meanwhile")
     earlier = _ask(session, GetMachine())
     _ask(session, ShrinkMachine())
     members = session.run(lambda client: _rewritten(client, earlier, session.settings.timeout_s(SHRINK_WAIT_S)))

@@ -53,7 +53,9 @@ from .snapshot import SAVE_TIMEOUT_S, load_on_connect, on_connect_option, open_s
 @click.option("--schema", metavar="FILE", type=PATH, help="Write the program's schema here, also in a dry run.")
 @on_connect_option
 @incarnation_option
-@click.option("--force", is_flag=True, help="Accept what only makes some commands fail, such as random() in a default.")
+@click.option(
+    "--force", is_flag=True, help="Accept what only makes some proposals fail, such as random() in a default."
+)
 @dry_run_option
 def import_(session: Session, file: Path, directory: Path | None, dry_run: bool, **options: Any) -> None:
     session.log_to_stderr("warning")
@@ -128,7 +130,7 @@ def _refusal(found: Import, file: Path, *, force: bool) -> CheckFailed | None:
         return CheckFailed(f"{file} cannot be replicated as it is; nothing was written", next_step=remedy)
     if "rejects" in severities and not force:
         remedy += "; or add --force, and correct what remains in a migration"
-        return CheckFailed(f"the schema of {file} would make commands fail; nothing was written", next_step=remedy)
+        return CheckFailed(f"the schema of {file} would make proposals fail; nothing was written", next_step=remedy)
     return None
 
 
@@ -169,8 +171,9 @@ def _next_steps(file: Path, others: list[str], incarnation: int, options: dict[s
     examples=("fencepost machine export shop.db", "fencepost machine export monday.db --backup monday.snapshot"),
     short_help="Write the database as a plain SQLite file.",
     help="Write the database of a SqliteMachine as a plain SQLite file, without fencepost's tables and without traces "
-    "of deleted rows. From a running cluster, it includes every command acknowledged before the call. OUT appears only "
-    "once it is complete, and its folder needs room for the database twice. Exit code 8 if the database is damaged.",
+    "of deleted rows. From a running cluster, it includes every proposal acknowledged before the call. OUT appears "
+    "only once it is complete, and its folder needs room for the database twice. Exit code 8 if the database is "
+    "damaged.",
 )
 @click.argument("out", metavar="OUT", type=click.Path(path_type=Path, readable=False))
 @click.option("--backup", metavar="FILE", help="Read this saved snapshot, or - for standard input, and ask no node.")

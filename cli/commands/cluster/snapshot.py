@@ -70,7 +70,7 @@ def load_on_connect(target: str | None) -> OnConnect | None:
     short_help="Save the state of the cluster in a file.",
     help="Save a consistent snapshot of a running cluster. It includes every command acknowledged before the call, "
     "also with --from. With --data-dir it is read from disk and holds what that node knew to be committed; "
-    "commands of an application's own state machine need a running node. FILE appears only once it is complete. "
+    "proposals of an application's own state machine need a running node. FILE appears only once it is complete. "
     "With - it goes to standard output, and the summary to standard error. A pipe or descriptor is written in place. "
     "Resource databases are not included: back them up afterwards.",
 )

@@ -40,7 +40,7 @@ def check(script: Script, root: Path, expected: Trace) -> None:
     """The simplest case runs first, so that the error names the most basic fault."""
     checks, points = _Checks(script, root, expected), script.points
     cuts = sorted({points[(len(points) - 1) * n // BATCHES] for n in range(BATCHES + 1)})
-    with _fault("a rejected command leaves a trace"):
+    with _fault("a rejected proposal leaves a trace"):
         checks.rejections()
     with _fault("the state depends on where batches end"):
         for ends in (points[-1:], points[1::2], points[2::2]):

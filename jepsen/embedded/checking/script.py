@@ -27,7 +27,7 @@ Trace = dict[int, Flat]
 
 
 class StateMachineFaulty(AssertionError):
-    """Raised by :func:`check_state_machine`. The message names the command and the value that differs."""
+    """Raised by :func:`check_state_machine`. The message names the proposal and the value that differs."""
 
 
 @dataclass(frozen=True)
@@ -56,10 +56,10 @@ class Script:
         return max((decode_version(data) or 1 for data in self.entries[:number]), default=1)
 
     def name(self, number: int) -> str:
-        return self._migration(number) or f"command {self._commands(number)}"
+        return self._migration(number) or f"proposal {self._commands(number)}"
 
     def after(self, number: int) -> str:
-        return "after " + (self._migration(number) or f"{self._commands(number)} commands")
+        return "after " + (self._migration(number) or f"{self._commands(number)} proposals")
 
     def _commands(self, number: int) -> int:
         return number + 1 - self.version_at(number)

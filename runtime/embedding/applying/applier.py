@@ -157,7 +157,7 @@ class ProposalApplier(Generic[C, R]):
         data, dispensable = unwrap(data)
         envelope = decode_envelope(data)
         if envelope is None or isinstance(envelope, Delivery):
-            raise CommandInvalid("this cluster has a state machine, which only takes commands from Node.propose")
+            raise CommandInvalid("this cluster has a state machine, which only takes proposals from Node.propose")
         if envelope.operation_id:
             check_command(Command(envelope.operation_id, "-", "-", "", b""))
             if envelope.retention is None or min(envelope.retention) < 1:
@@ -165,7 +165,7 @@ class ProposalApplier(Generic[C, R]):
         try:
             command = self.commands.decode(envelope.command)
         except Exception as error:  # A custom codec may raise anything.
-            raise CommandInvalid(f"the state machine cannot decode the command: {short_text(error)}") from error
+            raise CommandInvalid(f"the state machine cannot decode the proposal: {short_text(error)}") from error
         if dispensable is None:
             return data
         if lost := dropped_fields(self.commands, envelope.command, command).difference(dispensable):
@@ -469,5 +469,5 @@ def _described(error: Exception) -> str:
 def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:
     if known.digest == digest:
         return ApplyResult(known.status, known.index, known.term, True, known.result, known.detail)
-    detail = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"
+    detail = f"operation id {known.operation_id!r} belongs to another proposal, at index {known.index}"
     return ApplyResult(Status.REUSED, known.index, known.term, False, b"", detail)

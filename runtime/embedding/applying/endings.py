@@ -94,7 +94,7 @@ class Deliveries:
         if command is None or command.state in TERMINAL or not self.loop.leads_in(term):
             return BEHIND
         if len(entry) > (limit := self.loop.raft.options.entry_bytes_max):
-            return again(f"the machine's command has {len(entry)} bytes; the limit is {limit} bytes")
+            return again(f"the machine's proposal has {len(entry)} bytes; the limit is {limit} bytes")
         try:
             if _is_timer(attempt):  # A leader of release 0.6.0 would let the machine forget its name too early.
                 self.require_level("a timer", VERDICTS_LEVEL)
@@ -216,7 +216,7 @@ class MachineResource(LocalFenceAdapter):
         except Exception as error:  # Another version of the program may succeed, so the follow-up is retried.
             why = error.message if isinstance(error, FencepostError) else repr(error)
             maker = "the timer" if _is_timer(attempt) else "on_end"
-            return again(f"{maker} made no command for the machine: {short_text(why)}")
+            return again(f"{maker} made no proposal for the machine: {short_text(why)}")
 
     async def _deliver(self, term: int, commands: Mapping[Attempt, bytes]) -> _Outcomes:
         here, node = asyncio.get_running_loop(), self.deliveries.loop

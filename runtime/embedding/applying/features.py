@@ -199,7 +199,7 @@ class Features:
             self._learn_records(place, records, path)
         closed = _hash(f"{path.name}=")
         for value in (value for option in options for value in _values_of(option)):
-            text = f"the value {value!r} of {path.label}" if path.label else f"the command {value!r}"
+            text = f"the value {value!r} of {path.label}" if path.label else f"the proposal {value!r}"
             place.values[value] = self._add(f"{path.name}={value!r}", _Feature(text, path.exempt_by, only_if=closed))
         if (records or place.values) and not any(map(_is_open_scalar, options)):
             self._announce(closed)
@@ -215,7 +215,7 @@ class Features:
             inner, name = self._enter(path, _form_of(record, records)), None
             exempt_by, inner = inner.exempt_by, inner.read_by("repeat")
             if (tag := getattr(record, "tag", None)) is not None:
-                text = f"the kind {tag} in {path}" if path.label else f"commands of the kind {tag}"
+                text = f"the kind {tag} in {path}" if path.label else f"proposals of the kind {tag}"
                 name = self._add(f"{path.name}<{tag!r}>", _Feature(text, exempt_by, is_kind=True))
                 inner = replace(inner, name=name, label="", kind=str(tag))
             shared = (fields for other, _, fields in outer[2].records if other.cls == record.cls) if outer else iter(())

@@ -107,7 +107,7 @@ def declared_version(machine: Any) -> int:
     if not takes_context(machine):
         # This form of ``apply`` is older than versions, so its class may use the attribute for something else.
         if hasattr(type(machine), "machine_version"):
-            _LOG.warning("machine_version_ignored", machine=name, next_step="define apply(self, context, command)")
+            _LOG.warning("machine_version_ignored", machine=name, next_step="define apply(self, context, proposal)")
         return 1
     version = getattr(machine, "machine_version", 1)
     if not isinstance(version, int) or not 1 <= version <= MACHINE_VERSION_MAX:

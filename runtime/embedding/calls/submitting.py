@@ -137,7 +137,7 @@ class Submissions:
         ``wrapped()`` is the form to send to another node, which lets that node check the command's fields.
         """
         if len(data) > PAYLOAD_BYTES_MAX:
-            raise CommandInvalid(f"a command of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
+            raise CommandInvalid(f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
         deadline, first = self._deadline(timeout_s), None
         if self._raft.role is Role.LEADER and self._ended is None:  # The usual case needs nothing of the retries.
             first = self._connection.propose(data)
@@ -262,7 +262,7 @@ def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R
         if applied.status == Status.ABANDONED:
             raise ProposalAbandoned(
                 f"nothing was changed, because apply raised {applied.detail}",
-                next_step="correct the command or the program, and propose it under a new id",
+                next_step="correct the proposal or the program, and use a new id",
             )
         raise _REFUSALS.get(applied.status, OutcomeUnknown)(applied.detail)
     try:

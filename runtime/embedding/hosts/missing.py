@@ -25,7 +25,7 @@ class NoApplication(PlainLog):
 
     def apply(self, entry: Entry) -> bytes:
         if decode_envelope(entry.data) is not None:
-            raise _missing(f"entry {entry.index} is a command for")
+            raise _missing(f"entry {entry.index} is a proposal for")
         return super().apply(entry)
 
     @staticmethod

@@ -243,7 +243,7 @@ class Connection(sqlite3.Connection):
 
     def _local_failure(self, error: Exception) -> Exception:
         if code_of(error) == sqlite3.SQLITE_READONLY:
-            return refused("writing in a query", "propose a command instead")
+            return refused("writing in a query", "write in apply, through a proposal")
         failure = storage_failure(error, self.path)
         self.failure = suspected(self.path, error) if isinstance(failure, StateDamaged) else failure
         return self.failure  # The query may catch it, and the node must know.
@@ -298,5 +298,5 @@ _forbid("blobopen backup serialize deserialize", "use SQL statements")
 _forbid(
     "text_factory create_function create_aggregate create_window_function create_collation set_authorizer setlimit "
     "set_progress_handler setconfig enable_load_extension load_extension",
-    "it would change the connection for later commands, until a restart; add functions in on_connect",
+    "it would change the connection for later proposals, until a restart; add functions in on_connect",
 )

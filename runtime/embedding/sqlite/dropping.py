@@ -87,7 +87,9 @@ def check_children(db: Connection, marks: dict[str, Excused]) -> None:
             if parent.lower() in others:
                 continue
             if (parent,) in missing or not old.issuperset(db.own(_ORPHANS, (child, parent, len(old) + 1)).fetchall()):
-                remedy = f"in the same command, drop that table too, or make {parent} again with all that they refer to"
+                remedy = (
+                    f"in the same proposal, drop that table too, or make {parent} again with all that they refer to"
+                )
                 raise refused(f"dropping {parent}", f"the rows of {child} refer to it; {remedy}")
         db.own(f"DROP TRIGGER temp.{mark}")
     marks.clear()

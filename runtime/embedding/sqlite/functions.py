@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from .connection import Connection
 
 _REFUSED = {
-    "random randomblob": "choose the value before you propose, and put it in the command",
+    "random randomblob": "choose the value before you propose, and put it in the proposal",
     "last_insert_rowid changes total_changes": "use RETURNING, or a cursor's lastrowid or rowcount",
     "sqlite_version sqlite_source_id sqlite_compileoption_get sqlite_compileoption_used sqlite_offset fts5_source_id "
     "fts3_tokenizer": "its result differs between nodes",

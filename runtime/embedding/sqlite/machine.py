@@ -49,15 +49,15 @@ class SqliteMachine(DiskStateMachine[C, R]):
     """A replicated SQLite database at ``path``. Each node has its own file, and nothing else may write to it.
 
     ``schema`` is the SQL that creates version 1. To change it later, append to ``migrations``, either SQL or a function
-    of ``(db, context)``. ``apply(db, context, command)`` runs in a transaction that fencepost owns, and a query of
+    of ``(db, context)``. ``apply(db, context, proposal)`` runs in a transaction that fencepost owns, and a query of
     ``Node.read`` gets a read-only connection. ``digest(db)`` returns a cheap summary of the rows, which nodes compare.
 
-    A command is rolled back alone, and ``propose`` raises :class:`ProposalRejected`, if ``apply`` raises that error,
+    A proposal is rolled back alone, and ``propose`` raises :class:`ProposalRejected`, if ``apply`` raises that error,
     violates a constraint, gives SQLite a value that it cannot take, or uses what cannot be replicated, such as
     ``COMMIT`` or ``random()``. ``'now'`` and ``CURRENT_TIMESTAMP`` are the entry's time. Any other exception
-    abandons the command: it is rolled back too, and ``propose`` raises :class:`ProposalAbandoned`.
+    abandons the proposal: it is rolled back too, and ``propose`` raises :class:`ProposalAbandoned`.
 
-    With ``compare``, the nodes compare the rows that each command writes, and all rows in the background.
+    With ``compare``, the nodes compare the rows that each proposal writes, and all rows in the background.
     ``on_connect(db)`` adds deterministic functions, aggregates, collations and extensions to each connection.
     """
 
@@ -94,7 +94,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         self._opened, self._suspicions = ExitStack(), Suspicions()
         self._kept_from, self._is_open = 0, False
         self.machine_version = len(self._steps)
-        _check_function("apply", apply, "db", "context", "command")
+        _check_function("apply", apply, "db", "context", "proposal")
         if digest is not None:
             _check_function("digest", digest, "db")
         if on_connect is not None:

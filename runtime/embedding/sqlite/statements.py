@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 OWN_PREFIX = "_fencepost"
-OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a command back"
+OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a proposal back"
 
 _TOKEN = re.compile(
     r"""--[^\n]* | /\*.*?(?:\*/|\Z) | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^]]*] | \w+ | [^\s\ufeff] )""",
@@ -22,12 +22,12 @@ _REFUSED_VERBS = {
     "VACUUM": "it cannot run in a transaction",
     "ANALYZE": "statistics could give the nodes different query plans",
 }
-_ENDS_BATCH = "it would also undo other commands; use ABORT"
+_ENDS_BATCH = "it would also undo other proposals; use ABORT"
 _REFUSED_PHRASES = {
     "OR ROLLBACK": _ENDS_BATCH,
     "ON CONFLICT ROLLBACK": _ENDS_BATCH,
     "RAISE ( ROLLBACK": _ENDS_BATCH,
-    "INITIALLY DEFERRED": "SQLite would check the key only after a whole batch of commands; leave these words out",
+    "INITIALLY DEFERRED": "SQLite would check the key only after a whole batch of proposals; leave these words out",
 }
 
 

@@ -201,7 +201,7 @@ class Writer(Connection):
 
     def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
         if verb == "EXPLAIN":
-            raise refused("EXPLAIN in a command", "its result differs between nodes; use it in a query")
+            raise refused("EXPLAIN in a proposal", "its result differs between nodes; use it in a query")
         is_timed = self._rules >= 2
         if is_timed:
             timeless.check_definition(sql)

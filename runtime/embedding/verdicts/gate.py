@@ -119,7 +119,7 @@ class ProgramGate(LoopObserver):
             if self._staging.keeps_files:
                 levels.require("a state machine on disk", MACHINES_LEVEL)
             elif self._program.abandons and levels.rises_on_demand:
-                levels.require("abandoning a command", VERDICTS_LEVEL)
+                levels.require("abandoning a proposal", VERDICTS_LEVEL)
         except NotLeader:
             return False
         is_unknown = self._directory.level == FIRST_LEVEL and not loop.applier.last_applied
@@ -154,7 +154,7 @@ class ProgramGate(LoopObserver):
         older = {node for node in self._members.others() if kind in lacking.get(node, ())}
         if older and (older := older - self._members.disconnected()):
             names = ", ".join(sorted(older))
-            raise CommandInvalid(f"the program on {names} does not know commands of the kind {kind}; {_REMEDY}")
+            raise CommandInvalid(f"the program on {names} does not know proposals of the kind {kind}; {_REMEDY}")
 
     # -- the members --------------------------------------------------------------------------------
 

@@ -182,5 +182,5 @@ class StallWatch(LoopObserver):
         if members <= failing.keys() and not any(report.replayed for report in failing.values()):
             return skip
         if members == {raft.node_id}:
-            return f"{skip}, which discards the command even if an earlier program applied it"
-        return "correct the program, or deploy the one that proposed the command; it may have been acknowledged"
+            return f"{skip}, which discards the proposal even if an earlier program applied it"
+        return "correct the program, or deploy the one that made the proposal; it may have been acknowledged"

@@ -87,7 +87,7 @@ class SharedFile(Stock):
         super().__init__(path.parent.with_name("shared"))
 
 
-@fault("a rejected command leaves a trace")
+@fault("a rejected proposal leaves a trace")
 class NoUndo(Stock):
     def reject(self, item):
         self.batch["rejected"] = 1
@@ -146,7 +146,7 @@ class MovingView(Stock):
         super().store(counts, marks)
 
 
-@fault("not atomic.*after a kill: after 0 commands")
+@fault("not atomic.*after a kill: after 0 proposals")
 class TwoTransactions(Stock):
     def commit(self, *arguments):
         self.store(self.merged(), self.marks)
@@ -296,7 +296,7 @@ def test_the_sqlite_machine_passes_with_a_migration():
 
 def test_a_statement_that_every_node_would_refuse_is_not_taken_for_a_rejection():
     trigger = "CREATE TRIGGER noted AFTER INSERT ON stock BEGIN UPDATE stock SET note = datetime('now'); END"
-    with pytest.raises(StateMachineFaulty, match=r"command 1 raised .*CURRENT_TIMESTAMP"):
+    with pytest.raises(StateMachineFaulty, match=r"proposal 1 raised .*CURRENT_TIMESTAMP"):
         check(partial(in_sqlite, migrations=["ALTER TABLE stock ADD note", trigger]))
 
 
@@ -331,7 +331,7 @@ def test_a_machine_in_memory_is_checked_under_each_version():
     check(Versioned, examples=[3], earlier={1: [1, 1], 2: [2]})
     with pytest.raises(StateMachineFaulty, match=r"after the migration to version 2 state\.unit is missing"):
         check(Forgetful, examples=[3])
-    with pytest.raises(StateMachineFaulty, match="command 2 raised"):
+    with pytest.raises(StateMachineFaulty, match="proposal 2 raised"):
         check(Versioned, examples=[3, 2])
     with pytest.raises(ConfigurationError, match="3 is not an earlier version"):
         check(Versioned, examples=[3], earlier={3: [3]})

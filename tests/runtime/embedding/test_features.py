@@ -90,11 +90,11 @@ def ship(service, *default):
 @pytest.mark.parametrize(
     ("old", "new", "command", "expected"),
     [
-        (Pay, Pay | Reset, Reset(), ["commands of the kind Reset"]),
+        (Pay, Pay | Reset, Reset(), ["proposals of the kind Reset"]),
         (Pay, Pay | Reset, Pay(1), []),
-        (Pay, Reset, Reset(), ["commands of the kind Reset"]),
-        (str, str | Reset, Reset(), ["commands of the kind Reset"]),
-        (Pay, Pay | Literal["stop"], "stop", ["the command 'stop'"]),
+        (Pay, Reset, Reset(), ["proposals of the kind Reset"]),
+        (str, str | Reset, Reset(), ["proposals of the kind Reset"]),
+        (Pay, Pay | Literal["stop"], "stop", ["the proposal 'stop'"]),
         (Pay, TippedPay, TippedPay(1, 2), ["the field tip of Pay"]),
         (Pay, TippedPay, TippedPay(1, 0.0), []),
         (TippedPay, Pay, Pay(1), []),
@@ -173,7 +173,7 @@ def test_a_dict_with_records_as_keys_does_not_hide_the_kind():
     data = msgspec.msgpack.encode(new({Key(1): 1}))
     used = ours.used(data, ours.lacking(features(Pay).known))
     assert [(ours.describe(name), ours.is_kind(name)) for name in used] == [
-        ("commands of the kind Count", True),
+        ("proposals of the kind Count", True),
         ("the field counts of Count", False),
     ]
 

@@ -122,13 +122,13 @@ def test_correct_machine_passes_in_other_processes():
 @pytest.mark.parametrize(
     ("machine", "message"),
     [
-        (Draws, "not deterministic: in a second run, after 1 commands result is"),
+        (Draws, "not deterministic: in a second run, after 1 proposals result is"),
         pytest.param(
             IteratesOverASet, "not deterministic: in a process with another hash seed", marks=pytest.mark.endure
         ),
         pytest.param(
             ReadsTheDate,
-            "not deterministic: in a process with another hash seed and date, after 1 commands result",
+            "not deterministic: in a process with another hash seed and date, after 1 proposals result",
             marks=pytest.mark.endure,
         ),
         pytest.param(ReadsTheDatetime, "not deterministic: in a process with another", marks=pytest.mark.endure),
@@ -138,7 +138,7 @@ def test_correct_machine_passes_in_other_processes():
         (ForgetsAField, r"the snapshot does not restore the state: .* state\.changes is 0 instead of 1"),
         (Merges, r"restore does not replace the earlier state: .* state\.names is"),
         (SnapshotsLazily, "the snapshot refers to state that changes later"),
-        (Raises, "command 3 raised ZeroDivisionError"),
+        (Raises, "proposal 3 raised ZeroDivisionError"),
     ],
 )
 def test_faulty_machine_is_found(machine, message):

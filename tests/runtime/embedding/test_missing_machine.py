@@ -40,7 +40,7 @@ async def test_plain_voter_stops_at_the_first_proposal_and_returns_with_the_mach
         await restart_without_machine(cluster, "n3")
         await make_leader(cluster, leader)
         assert (await cluster.nodes["n1"].propose(Add("a", 5))).result == 5
-        with pytest.raises(StateMachineMissing, match="is a command for an application's state machine"):
+        with pytest.raises(StateMachineMissing, match="is a proposal for an application's state machine"):
             await cluster.nodes["n3"].stopped()
         await cluster.restart("n3")
         assert (await cluster.nodes["n3"].propose(Add("a", 2))).result == 7
@@ -60,7 +60,7 @@ async def test_one_program_cannot_stop_a_plain_majority(tmp_path, leader):
         await cluster.stop("n3")
 
 
-@pytest.mark.parametrize(("entries", "found"), [(0, "is a command for"), (1, "the snapshot holds")])
+@pytest.mark.parametrize(("entries", "found"), [(0, "is a proposal for"), (1, "the snapshot holds")])
 async def test_plain_node_leaves_the_directory_of_an_embedded_one_intact(tmp_path, entries, found):
     async with counting(tmp_path, snapshot_entries=entries) as cluster:
         node = cluster.nodes["n1"]

@@ -60,7 +60,7 @@ async def test_a_new_kind_is_refused_until_every_connected_member_knows_it():
     async with Fleet(NewTyped, NewTyped, OldTyped) as fleet:
         await fleet.transfer_leadership("n1")
         for name in ("n1", "n2"):
-            with pytest.raises(CommandInvalid, match="on n3 does not know commands of the kind Reset"):
+            with pytest.raises(CommandInvalid, match="on n3 does not know proposals of the kind Reset"):
                 await fleet.nodes[name].propose(Reset(), id="r")
         await fleet.nodes["n1"].propose(Add())
         await fleet.deploy(NewTyped, "n3")
@@ -86,7 +86,7 @@ async def test_a_new_kind_waits_for_a_member_that_is_absent_also_under_a_leader_
         await fleet.nodes["n3"].propose(Add())
         await fleet.stop("n3")
         await fleet.restart("n1", "n2")
-        with pytest.raises(Busy, match="does not admit commands of the kind Reset yet; n3 is not connected"):
+        with pytest.raises(Busy, match="does not admit proposals of the kind Reset yet; n3 is not connected"):
             await fleet.nodes["n1"].propose(Reset(), timeout_s=3)
         waiting = asyncio.ensure_future(fleet.nodes["n1"].propose(Reset()))
         await fleet.deploy(NewTyped, "n3")
@@ -152,7 +152,7 @@ async def test_nobody_advises_skipping_a_command_that_a_node_applied_before_its_
         await fleet.deploy(Old, "n1")
         for error in await fleet.failures():
             assert "skip_entries" not in error.next_step
-            assert "deploy the one that proposed the command" in error.next_step
+            assert "deploy the one that made the proposal" in error.next_step
         await fleet.deploy(New, *fleet.names)
         assert await fleet.lines("n2") == ["reset"]
 

@@ -34,7 +34,7 @@ WATCHED_BYTES_MAX = 64 << 20
 
 _LOG = get_logger("fencepost.embedding")
 _IF_KEPT = (
-    "none if the machine keeps nothing between starts, or skips the commands that it has; otherwise commands count "
+    "none if the machine keeps nothing between starts, or skips the proposals that it has; otherwise proposals count "
     "twice, so empty its state before each start, or use a DiskStateMachine"
 )
 

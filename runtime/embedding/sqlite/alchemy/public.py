@@ -24,7 +24,7 @@ def with_session(function: Callable[Concatenate[Session, P], R]) -> Callable[Con
     """Give an ``apply``, a migration or a query of a :class:`SqliteMachine` a SQLAlchemy session in place of ``db``.
 
     The session is new for each call, and is flushed when the function returns. ``commit``, ``rollback`` and
-    ``begin_nested`` act within the command, also on what it has enqueued: an exception still undoes all of it.
+    ``begin_nested`` act within the proposal, also on what it has enqueued: an exception still undoes all of it.
     A call with a session in place of ``db`` uses that session.
     """
     _require_sqlalchemy()

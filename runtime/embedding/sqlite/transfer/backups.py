@@ -126,7 +126,7 @@ def extract(disk: Disk, file: BackupFile, folder: Path) -> Path:
         copy = _read_database(disk, file, lambda header, chunks, library: _write(folder / "copy", chunks))
     if copy is None:
         raise NotFound(
-            "this state holds no database: its cluster has no SqliteMachine, or that has not had a command yet",
+            "this state holds no database: its cluster has no SqliteMachine, or that has not had a proposal yet",
             next_step="check which cluster it comes from",
         )
     return copy

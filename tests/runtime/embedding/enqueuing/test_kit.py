@@ -27,7 +27,7 @@ def test_a_context_lists_what_apply_has_enqueued():
 def test_the_check_compares_what_is_enqueued(on_disk):
     shop, numbers = Shop(on_disk), itertools.count()
     check_state_machine(shop.machine, [Pay("ann"), Cancel("a")], other_processes=False)
-    with pytest.raises(StateMachineFaulty, match="command 1 enqueued an invalid command"):
+    with pytest.raises(StateMachineFaulty, match="proposal 1 enqueued an invalid command"):
         check_state_machine(shop.machine, [Pay(7)], other_processes=False)
     shop.payout = lambda to: Payout(f"{to}{next(numbers)}")
     with pytest.raises(StateMachineFaulty, match=r"not deterministic.*enqueued\[0\].payload"):

@@ -78,7 +78,7 @@ REJECTED = [
     (lambda db: db.executescript(f"{add(8)}; COMMIT"), "transactions"),
     (lambda db: setattr(db, "isolation_level", None), "transactions"),
     (lambda db: setattr(db, "row_factory", sqlite3.Row), "on a cursor"),
-    (lambda db: db.create_function("f", 0, int), "later commands"),
+    (lambda db: db.create_function("f", 0, int), "later proposals"),
     (lambda db: db.total_changes, "rowcount"),
     ("INSERT OR /**/ rollback INTO t VALUES (1, 0)", "use ABORT"),
     ("CREATE TABLE x (k UNIQUE ON CONFLICT ROLLBACK)", "use ABORT"),
