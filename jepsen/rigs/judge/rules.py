@@ -43,7 +43,7 @@ class Work(NamedTuple):
 
 
 class Exemption(Enum):
-    """Everything that the judge excuses. jepsen/README.md links each to the manual."""
+    """Everything that the judge excuses. jepsen/README.md explains each."""
 
     REDRIVEN = "redriven"
     REDONE = "redone"

@@ -161,5 +161,6 @@ def test_silence_counts_from_the_last_alarm_or_progress():
 
 
 @pytest.mark.parametrize("exemption", Exemption)
-def test_exemption_is_listed_with_a_link_to_the_manual(exemption):
-    assert re.search(rf"\| {exemption.value.capitalize()} \|.*\]\(\.\./docs/", (ROOT / "jepsen/README.md").read_text())
+def test_exemption_is_listed_with_what_it_excuses_and_why(exemption):
+    row = rf"^\| {exemption.value.capitalize()} \| [^|]+ \| [^|]+ \|$"
+    assert re.search(row, (ROOT / "jepsen/README.md").read_text(), re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Three limits that the manual states are excused, and the situations next to them are still reported."""
+"""Three limits that jepsen/README.md explains are excused, and the situations next to them are still reported."""
 
 from __future__ import annotations
 
