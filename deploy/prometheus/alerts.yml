@@ -1,4 +1,4 @@
-# Each alert's remedy is in docs/monitoring.md. A job is one cluster.
+# Each alert's remedy is in docs/reference/metrics.md. A job is one cluster.
 groups:
   - name: fencepost
     rules:

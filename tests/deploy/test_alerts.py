@@ -54,7 +54,7 @@ def case(inputs, *firing):
 
 
 def test_every_alert_has_a_remedy():
-    section = (ROOT / "docs/monitoring.md").read_text().split("## Alerts")[1].split("\n## ")[0]
+    section = (ROOT / "docs/reference/metrics.md").read_text().split("## Alerts")[1].split("\n## ")[0]
     assert re.findall(r"^\| `(\w+)` \| \S", section, re.MULTILINE) == list(alerts())
 
 

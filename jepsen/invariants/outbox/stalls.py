@@ -1,7 +1,8 @@
 """Health reports the work that has not advanced for ``stall_after``, and reports no other work as stalled.
 
-Both halves are judged by the rules of docs/monitoring.md, from a record of the log that no restart, snapshot or trimmed
-history shortens. The leader is judged by the part of the log that it has applied, because a follower may be ahead.
+Both halves are judged by the rules of docs/reference/health.md, from a record of the log that no restart, snapshot or
+trimmed history shortens. The leader is judged by the part of the log that it has applied, because a follower may be
+ahead.
 """
 
 from __future__ import annotations

@@ -269,7 +269,7 @@ def waits_for_probe(
     command: CommandRecord, hanging: Collection[CommandRecord], pending: Collection[CommandRecord], concurrency: int
 ) -> bool:
     """Whether the command is likely to fail, and hanging calls of that sort use all that such calls may. One of them
-    must be for the command's own effect (docs/troubleshooting.md).
+    must be for the command's own effect (docs/reference/pacing.md).
     """
     failed = [each.effect for each in pending if each.error]
 

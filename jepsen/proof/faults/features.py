@@ -173,7 +173,7 @@ def stall(stage: Stage, where: str) -> None:
 
 def _edited(spec: ResourceSpec, level: int, random: Random) -> ResourceSpec | None:
     """A definition as it might stand in one node's file. None removes the resource."""
-    # Below feature level 4, an attempt is not judged by the guarantee under which it was made (docs/upgrade.md).
+    # Below feature level 4, an attempt is not judged by the guarantee under which it was made.
     may_drop_keys = spec.guarantee is Guarantee.KEYED and level >= DOUBT_LEVEL
     removed = random.choice(("credit", "settle"))
     policies = (
