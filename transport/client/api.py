@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from ...base.errors import CommandInvalid, ConfigurationError, FencepostError
@@ -204,6 +204,19 @@ class Client(AdminClient):
 def use_strict_lanes(client: Client) -> None:
     """Make the client's lanes on this event loop strict (lanes.py). It is for a client that serves one bulk run."""
     client._engines.current().use_strict_lanes()
+
+
+def restart_timeouts(client: Client) -> None:
+    """Count the timeouts of the client's pending submissions on this event loop from now."""
+    client._engines.current().restart_timeouts()
+
+
+def watch_unsure_replays(client: Client, tell: Callable[[str], None]) -> None:
+    """Have ``tell`` called with the id of each submission on this event loop that may be a replay of itself.
+
+    That is a submission which was sent again after a lost answer, and is about to be answered as ``replayed``.
+    """
+    client._engines.current().on_unsure_replay = tell
 
 
 def _checked_proposal(data: object) -> bytes:

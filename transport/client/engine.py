@@ -18,7 +18,7 @@ for a replaced leader. It fails with OutcomeUnknown, so that the node can repeat
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -43,6 +43,7 @@ from .requests import (
     held_back,
     is_almost_over,
     no_endpoint,
+    note_commit,
     refusal_of,
     too_late,
 )
@@ -84,6 +85,10 @@ class Engine:
         self._sweep_alarm = Alarm(self._now, self._sweep)
         self._link_check_at_ns = 0
         """When the links are next checked for silence. ``_sweep`` runs earlier if a request's deadline comes first."""
+        self._restart_ns = 0
+        """The time from which the next sweep counts all timeouts anew, or 0."""
+        self.on_unsure_replay: Callable[[str], None] = lambda operation_id: None
+        """Is told of each answer ``replayed`` that an earlier try of the same request may have caused."""
         self.reroutes = Reroutes()
         self.session: Session | None = None
         self.incarnation = 0
@@ -101,6 +106,10 @@ class Engine:
 
     def use_strict_lanes(self) -> None:
         self._lanes.strict = True
+
+    def restart_timeouts(self) -> None:
+        """Count the timeouts of all pending requests from now. The next sweep does the work, so this is cheap."""
+        self._restart_ns = self._now()
 
     def start(
         self,
@@ -271,6 +280,8 @@ class Engine:
                 self._forget(request)
                 first = first or request
                 if not request.future.done():
+                    if request.uncertain and answer.replayed and request.replayed is None:
+                        self.on_unsure_replay(request.operation_id)
                     differs = request.replayed is not None and request.replayed != answer.replayed
                     request.future.set_result(answer._replace(replayed=not answer.replayed) if differs else answer)
         if first is not None:
@@ -281,7 +292,7 @@ class Engine:
     def _ask_for_outcome(self, link: ClientLink, request: Request, answer: Answer) -> None:
         """An older node has reported the commit in place of a notice. Send the request again, to wait for its end."""
         if request.link is link:
-            request.replayed = answer.replayed
+            note_commit(request, answer)
             self._leave_lane(request)
             self._maybe_executed(request, f"it is committed at index {answer.index}, and has not finished")
             self.may_send()
@@ -289,9 +300,9 @@ class Engine:
     def _not_done(self, link: ClientLink, request: Request, answer: Answer) -> None:
         if answer.index and request.link is link:  # The command is in the log, so nothing can overtake it any more.
             self._leave_lane(request)
+        if answer.index and answer.status in (COMMIT_NOTICE, _UNKNOWN):
+            note_commit(request, answer)
         if answer.status == COMMIT_NOTICE:
-            if request.replayed is None:
-                request.replayed = answer.replayed
             return
         if answer.status == _REFUSED:
             self._fail(request, refusal_of(request, answer, link.endpoint.address))
@@ -352,6 +363,8 @@ class Engine:
                 late = late or (request.link is not None and request.sweeps >= LATE_SWEEPS)
             self.search.sweep_requests(pending=pending, late=late)
             self._give_up_if_unreachable(now)
+        if self._restart_ns:
+            self._extend_deadlines(now)
         next_at = self._link_check_at_ns
         for request in list(self._table.values()):
             if request.future.done():
@@ -366,6 +379,15 @@ class Engine:
             self._sweep_alarm.set(next_at)
         else:
             self.search.silence.stop()
+
+    def _extend_deadlines(self, now: int) -> None:
+        for request in self._table.values():
+            # ``_flush`` may have dropped a retry for lack of time. A request that is queued twice is sent only once.
+            if request.link is None and too_late(request, now) and self._lanes.first(request) is request:
+                self._waiting.append(request)
+            request.deadline_ns = max(request.deadline_ns, self._restart_ns + int(request.timeout_s * _S))
+        self._restart_ns = 0
+        self.may_send()
 
     def _give_up_if_unreachable(self, now: int) -> None:
         if self.options.unreachable_after_s is None:

@@ -63,7 +63,16 @@ class Request(Struct, eq=False):
     lane: Lane | None = None
     """The lane in which the request keeps its place. None once the command is known to be in the log."""
     replayed: bool | None = None
-    """Whether the id was known already when the commit was reported. A later answer may be to a repeat."""
+    """Whether the id was known before this request, if a node has shown that. A later answer may be to a repeat."""
+
+
+def note_commit(request: Request, answer: Answer) -> None:
+    """Remember whether the id was known before, from an answer that says that the command is in the log.
+
+    If an earlier try may have been executed, the answer ``replayed`` shows nothing: that try may have made the entry.
+    """
+    if not (answer.replayed and (request.uncertain or request.replayed is not None)):
+        request.replayed = answer.replayed
 
 
 def too_late(request: Request, now_ns: int) -> bool:
