@@ -20,10 +20,10 @@ from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command
 from ...outbox.state.record import TERMINAL
 from ...transport.client.lanes import REFUSALS
-from ..payload import ReplayingRounded
 from ..scheduled import NotDue
 from .dry_run import DryRun
 from .journal import Journal, Unconfirmed
+from .replays import OwnRepeats
 from .rows import Refusal, Row
 
 PROBLEMS_MAX = 1000
@@ -56,7 +56,7 @@ class Summary:
     scheduled: int = 0
     """Replayed lines whose command has not run, because it is scheduled for later."""
     formatted_numbers: list[str] = field(default_factory=list)
-    """The CSV columns that have values such as ``12,50``."""
+    """The CSV columns that have values such as ``12,50`` or ``#DIV/0!``."""
     reroutes: int = 0
     """How often the client switched to another node."""
     longest_reroute_s: float = 0.0
@@ -108,20 +108,22 @@ class BulkRun:
 
     A line cannot schedule a command, but it can repeat the id of a scheduled one. With ``is_scheduled``, each line
     first waits for its commit, and that function then says whether to do without the outcome.
+
+    ``on_progress`` is called whenever a command has got as far as ``wait`` asks for.
     """
 
     def __init__(
         self,
-        client: ReplayingRounded | DryRun,
+        client: OwnRepeats | DryRun,
         wait: Wait,
         window: int,
         stop_on_error: bool,
         journal: Journal | None,
         on_problem: Callable[[int, str, FencepostError, Fate], None],
         is_scheduled: Callable[[Command, Answer], Awaitable[bool]] | None = None,
+        on_progress: Callable[[], None] = lambda: None,
     ) -> None:
         self.summary = Summary()
-        self.used_lanes = False
         self._client = client
         self._wait = wait
         self._window = window
@@ -129,6 +131,7 @@ class BulkRun:
         self._journal = journal
         self._on_problem = on_problem
         self._is_scheduled = is_scheduled
+        self._on_progress = on_progress
         self._stop_line = 0
         self._metadata_accepted = False
         self._reading: asyncio.Timeout | None = None
@@ -185,7 +188,6 @@ class BulkRun:
         settled: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         if row.command.lane:
             self._lane_tail[row.command.lane] = settled
-            self.used_lanes = True
         sent = False
         try:
             if (before is not None and not await before) or self._stopped_before(row.line):
@@ -241,6 +243,7 @@ class BulkRun:
                 # The command is committed, and only its outcome is unknown.
                 self._end(row.line, command.operation_id, Fate.UNKNOWN, error)
                 return
+        self._on_progress()
         if answer.code:
             failed = CommandFailed(f"committed at index {answer.index}, then {answer.state}: {answer.detail}")
             self._end(row.line, command.operation_id, Fate.FAILED, failed, command)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import shlex
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, nullcontext
+from functools import partial
 from typing import Any
 
 from ...base.errors import FencepostError
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, check_command
-from ...transport.client.api import Client, use_strict_lanes
+from ...transport.client.api import Client, restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ..app import CLIENT_TIMEOUT_S, Session, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option
@@ -18,10 +19,13 @@ from ..payload import ReplayingRounded
 from ..scheduled import not_due, scheduled_beyond
 from ..unknown_names import warning_if_unknown
 from .dry_run import DryRun
+from .fields import FieldCheck, Fields
 from .formats import records
 from .journal import Journal
+from .oddities import with_warnings
 from .progress import count_records, progress_display
-from .rows import Fields, Refusal, Row, parse_row, read_ahead, with_warnings
+from .replays import OwnRepeats
+from .rows import Refusal, Row, parse_row, read_ahead
 from .run import BulkRun, Fate, Summary
 from .target import Target, with_checked_header
 
@@ -35,6 +39,7 @@ def submit_bulk(session: Session, resource: str, effect: str, source: str, wait:
         lane=options["lane_field"],
         payload=options["payload_field"],
         lane_required=options["lane_missing"] == "error",
+        lane_column_optional=options["lane_missing_is_chosen"],
         metadata=options["metadata_field"],
         shared_metadata=metadata_option(options["metadata"]),
         trace=environment_trace(),
@@ -45,14 +50,14 @@ def submit_bulk(session: Session, resource: str, effect: str, source: str, wait:
         # Whatever may block is done before the event loop starts, because it would keep the loop from handling signals.
         stream = open_source(source, stack)
         total = None if session.render.quiet else count_records(stream, fields.operation_id)
-        client, file = session.client(), None if options["dry_run"] else options["resume_file"]
+        client = session.client(timeout_s=CLIENT_TIMEOUT_S)
+        file = None if options["dry_run"] else options["resume_file"]
         journal = None if file is None else Journal(file, client, session.render.warning, stack)
         others = (fields.lane, fields.payload, *fields.metadata)
         found = records(stream, fields.operation_id, other_fields=others, allow_sums=options["allow_sums"])
-        rows = (parse_row(at, text, resource, effect, fields) async for at, text in read_ahead(found))
-        return run_async(
-            lambda: _submit(session, client, resource, effect, fields, rows, total, journal, wait, options)
-        )
+        check = FieldCheck(fields, session.render.warning)
+        rows = (parse_row(at, text, resource, effect, check) async for at, text in read_ahead(found))
+        return run_async(lambda: _submit(session, client, resource, effect, check, rows, total, journal, wait, options))
 
 
 async def _submit(
@@ -60,7 +65,7 @@ async def _submit(
     client: Client,
     resource: str,
     effect: str,
-    fields: Fields,
+    check: FieldCheck,
     rows: AsyncIterator[Row | Refusal],
     total: int | None,
     journal: Journal | None,
@@ -105,12 +110,16 @@ async def _submit(
             render.warning(f"the payloads are not compared with the effect: {target.failure}")
         if not dry_run and not options["allow_missing_fields"]:
             rows = with_checked_header(rows, target, client, render.warning)
-        submitter = DryRun(target, check_names=check_names) if dry_run else ReplayingRounded(client, render.warning)
+        submitter = DryRun(target, check_names=check_names) if dry_run else _submitter(session, client, target)
         asks = is_scheduled if wait is Wait.DONE and target.may_have_scheduled else None
-        run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem, asks)
+        # A slow target may need longer than the default timeout for a window of commands. A chosen timeout stands.
+        on_progress = partial(restart_timeouts, client) if session.settings.timeout_ns is None else lambda: None
+        run = BulkRun(
+            submitter, wait, options["window"], options["stop_on_error"], journal, on_problem, asks, on_progress
+        )
         try:
             async with nullcontext() if dry_run else progress_display(render, run.summary, total):
-                await run.run(with_warnings(rows, fields, render.warning, run.summary.formatted_numbers))
+                await run.run(with_warnings(rows, check, render.warning, run.summary.formatted_numbers))
         finally:
             # An interrupted run also prints its summary.
             if shown > PROBLEMS_SHOWN and not render.machine:
@@ -118,9 +127,13 @@ async def _submit(
             run.summary.reroutes = client.reroutes.count
             run.summary.longest_reroute_s = client.reroutes.longest_s
             (_show_check if dry_run else _show_summary)(session, run.summary)
-    if options["lane_field"] and run.summary.submitted and not run.used_lanes and not run.summary.resumed:
-        render.warning(f"--lane-field: no line has {options['lane_field']!r}, so the commands are not ordered")
     return run.summary.exit_code
+
+
+def _submitter(session: Session, client: Client, target: Target) -> OwnRepeats:
+    submitter = OwnRepeats(ReplayingRounded(client, session.render.warning), target.last_index)
+    watch_unsure_replays(client, submitter.note_unsure)
+    return submitter
 
 
 def _show_check(session: Session, summary: Summary) -> None:
@@ -128,13 +141,19 @@ def _show_check(session: Session, summary: Summary) -> None:
     counts = {"lines": found["lines"], "valid": found["done"], "repeated": found["replayed"]}
     counts |= {"refused": found["refused"], "conflicts": found["conflicts"]}
     body = counts | {key: found[key] for key in ("formatted_numbers", "stopped", "problems")}
-    footer = [*_formatted_numbers(summary), "this was a dry run: nothing was submitted"]
+    footer = [*_formatted_numbers(summary), *_stop(summary), "this was a dry run: nothing was submitted"]
     session.render.show("BulkCheck", body, list(counts), footer=footer)
 
 
 def _formatted_numbers(summary: Summary) -> list[str]:
     names = ", ".join(map(repr, summary.formatted_numbers))
-    return [f"fields that look like formatted numbers, and stay text: {names}"] if names else []
+    return (
+        [f"fields that look like a spreadsheet's errors or formatted numbers, and stay text: {names}"] if names else []
+    )
+
+
+def _stop(summary: Summary) -> list[str]:
+    return [f"stopped {summary.stopped}; later lines were not read"] if summary.stopped else []
 
 
 def _show_summary(session: Session, summary: Summary) -> None:
@@ -147,8 +166,7 @@ def _show_summary(session: Session, summary: Summary) -> None:
     if summary.reroutes:
         times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
         footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
-    if summary.stopped:
-        footer.append(f"stopped {summary.stopped}; later lines were not read")
+    footer += _stop(summary)
     if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED]:
         footer.append("run the same command again: operation ids make it safe")
     error = summary.first_error

@@ -13,7 +13,8 @@ from ...base.values import parse, shown
 from ...outbox.state.codec import Command
 from ...transport.client.api import Client
 from ..unknown_names import unknown_name
-from .rows import Refusal, Row, has_field
+from .paths import has_field
+from .rows import Refusal, Row
 
 LOOKUP_S = 2.0
 
@@ -29,6 +30,8 @@ class Target:
     may_have_scheduled: bool = True
     """False if the resource is known to have no scheduled command."""
     is_paused: bool = False
+    last_index: int = 0
+    """The end of the leader's log, or 0 if that is not known."""
 
     @classmethod
     async def look_up(cls, client: Client, resource: str, effect: str, timeout_s: float, *, needed: bool) -> Target:
@@ -37,11 +40,12 @@ class Target:
 
         async def ask_status() -> None:
             try:
-                resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
+                status = await client.ask(GetStatus(), timeout_s=timeout_s)
             except FencepostError:
                 if needed:
                     raise
                 return
+            resources, target.last_index = status.resources, status.last_index
             target.unknown_name = unknown_name(resources, resource, effect)
             target.may_have_scheduled = resource not in resources or resources[resource].scheduled > 0
             target.is_paused = resource in resources and resources[resource].pause is not None

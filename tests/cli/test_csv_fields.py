@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from fencepost.base.principal import PermissionDenied
-from fencepost.cli.bulk.numbers import CELL_CHARACTERS_MAX, is_formatted_number
+from fencepost.cli.bulk.numbers import CELL_CHARACTERS_MAX, is_error_value, is_formatted_number
 
 from .bulk_helpers import bulk, counts, write
 from .nodes import Cluster
@@ -85,6 +85,7 @@ FORMATTED = (
     "12,50|$12.50|-$5|$-5|1,220.25|1.220,25 €|1.220.000|1\u202f220,25|1'220.50|1,22,000|(12.50)|$ (12.50)|12.50-"
 )
 FORMATTED += "|\u221212|12%|USD 12.50|12 kr|R$ 5,00|12,-| £7 |\uff11\uff12"
+FORMATTED += "|１２．５０|１，２２０|－５|￥１，２００|１２％|（１２）|▲1,200|١٢٫٥|١٬٢٢٠|१,२२,०००|\u200f12,50"  # noqa: RUF001
 OTHER = (
     "|12|-12.50|.5|01234|1e5|1,2,3|31.01.2027|2027-01-31|1/2|12:50|192.168.100.200|1.2.3|030 123 456|A12|$|12 Main St"
 )
@@ -98,6 +99,24 @@ def test_a_formatted_number_is_recognised(cell):
 @pytest.mark.parametrize("cell", [*OTHER.split("|"), "$" + "1" * CELL_CHARACTERS_MAX])
 def test_a_plain_number_or_other_text_is_not(cell):
     assert not is_formatted_number(cell)
+
+
+ERRORS = "#DIV/0!|#N/A|#VALUE!|#REF!|#NAME?|#NUM!|#NULL!|#SPILL!|####|Err:502| #N/A |#WERT!|#NV|#NOM\u00a0?|#¡DIV/0!"
+ERRORS += "|#¿NOMBRE?|#N/D|#DEEL/0!|#ДЕЛ/0!|#Н/Д|Fehler:502|エラー:502"  # noqa: RUF001
+
+
+def test_error_values_are_told_from_other_text():
+    assert [cell for cell in ERRORS.split("|") if not is_error_value(cell)] == []
+    assert not any(map(is_error_value, ("#", "#12", "#1!", "#FFAA00", "#NEW", "#hello!", "N/A", "12:50", "Err:1")))
+
+
+def test_an_error_value_is_named_in_any_column_that_is_sent(refunds, tmp_path):
+    rows = ["id;amount;note", "e-1;1,5;a", "e-2;#DIV/0!;b", "e-3;#REF!;c", "#N/A;4;d"]
+    words = ("submit", "ledger", "credit", "--bulk", write(tmp_path / "rows", rows), "--endpoints", refunds.endpoints)
+    for flags in (["--dry-run"], []):
+        result = run(*words, *flags, "-o", "json")
+        assert (result.exit_code, json.loads(result.stdout)["formatted_numbers"]) == (0, ["amount", "id"])
+        assert result.stderr.count("looks like a spreadsheet's error") == 2
 
 
 def test_a_paused_resource_takes_a_file_that_its_effect_does_not_fit_yet(refunds, tmp_path):

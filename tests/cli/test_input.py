@@ -12,7 +12,7 @@ import pytest
 from fencepost.base.errors import CommandInvalid
 from fencepost.cli.app import UsageProblem
 from fencepost.cli.bulk.formats import records
-from fencepost.cli.bulk.rows import find
+from fencepost.cli.bulk.paths import find
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin_has_input
 from fencepost.cli.output import Renderer
 from fencepost.cli.payload import parse_time

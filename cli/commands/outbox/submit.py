@@ -22,6 +22,7 @@ from ...metadata import environment_trace, metadata_option
 from ...output import Unfinished
 from ...payload import ReplayingRounded, parse_json, time_option
 from ...scheduled import not_due, schedule_text, scheduled_beyond
+from ...spaces import outer_space_warning
 from ...unknown_names import confirm_at_terminal, warning_if_unknown
 from ..completers import effect_names, resource_names
 
@@ -53,7 +54,8 @@ A command that is scheduled for after --timeout is not waited for. That is a suc
 Files may be UTF-8, UTF-16 or UTF-32, and compressed with gzip. With --bulk the payload argument ("@FILE" or "-") holds
 many commands: JSON lines, a JSON array of objects, or CSV with a header (all values are strings). Lines of one lane are
 executed in the order of the file, also over retries and failovers. Malformed lines are reported and counted as
-refused; the rest continue. The run stops if the cluster is unavailable for --timeout, and is safe to repeat.
+refused; the rest continue. The run stops if none of its commands finishes for 30s, or, if --timeout is set, if one line
+takes longer than that. It is safe to repeat.
 
 Exit codes: 0 done or scheduled; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused; 8 the command
 failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
@@ -96,7 +98,7 @@ failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 )
 @click.option(
     "--lane-missing", type=click.Choice(["none", "error"]), default="none", show_default=True,
-    help="Bulk: what a missing lane field means.",
+    help="Bulk: what a line without a lane means. Give none to allow CSV without that column.",
 )  # fmt: skip
 @click.option(
     "--window", type=click.IntRange(1, 10_000), default=256, show_default=True, help="Bulk: commands in flight."
@@ -110,7 +112,8 @@ failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
-    options["wait_is_chosen"] = ctx.get_parameter_source("wait") is not click.core.ParameterSource.DEFAULT
+    for name in ("wait", "lane_missing"):
+        options[f"{name}_is_chosen"] = ctx.get_parameter_source(name) is not click.core.ParameterSource.DEFAULT
     excluded = ("operation_id", "lane", "not_before", "deadline") if bulk else _BULK_ONLY
     given = [name for name in excluded if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE]
     if names := ", ".join(sorted(param.opts[0] for param in ctx.command.params if param.name in given)):
@@ -139,6 +142,8 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     data = encode(parse_json(read_payload(payload)))
     command = Command(operation_id, resource, effect, options["lane"], data, *times)
     check_command(command)
+    for warning in filter(None, (outer_space_warning("id", operation_id), outer_space_warning("lane", command.lane))):
+        session.render.warning(warning)
     command = with_trace(with_metadata(command, metadata_option(options["metadata"])), environment_trace())
     confirm_at_terminal(session, resource, effect)
     return run_async(lambda: _submit_one(session, command, wait, options))
@@ -167,6 +172,8 @@ async def _submit_one(session: Session, command: Command, wait: Wait, options: d
         raise
     if not_before_ns and options["wait_is_chosen"]:
         raise not_due(identity, not_before_ns)
+    if options["operation_id"] is None:  # A generated id can be known only from this program's own earlier try.
+        answer = answer._replace(replayed=False)
     body = describe(command, answer, Wait.COMMITTED if not_before_ns else wait)
     columns = ["waited for=wait" if key == "wait" else key for key in body]
     if not_before_ns:

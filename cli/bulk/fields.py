@@ -1,0 +1,100 @@
+"""The fields that the options of a bulk run name, and the check that the input has them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from ...base.errors import CommandInvalid
+from ...base.values import shown
+from .paths import MISSING, find, similar_path
+
+_CONSEQUENCES = {"lane": "the commands are not ordered", "metadata": "the commands lack that metadata"}
+
+
+@dataclass(frozen=True, slots=True)
+class Fields:
+    """Where a command's fields are found in an input record, as dotted paths. A number in a path indexes a list."""
+
+    operation_id: str
+    id_prefix: str = ""
+    """Text that is put before every id."""
+    lane: str = ""
+    payload: str = ""
+    """If this is empty, the whole line is the payload."""
+    lane_required: bool = False
+    lane_column_optional: bool = False
+    """Whether a CSV file may lack the lane's column altogether."""
+    metadata: tuple[str, ...] = ()
+    shared_metadata: dict[str, str] = field(default_factory=dict)
+    """Metadata that every command gets. Like ``trace``, this field holds literal values rather than paths."""
+    trace: dict[str, str] = field(default_factory=dict)
+
+
+class FieldMissing(CommandInvalid):
+    """The input as a whole lacks a field that an option names, so the run stops."""
+
+
+def lack(subject: str, value: Any, path: str, what: str) -> str:
+    """Say that a record has no value at ``path``, and name a field that may be meant."""
+    text = f"{subject} has no {path!r}, where --{what}-field looks for the {what}"
+    similar = similar_path(value, path)
+    return f"{text}, but it has {similar!r}" if similar not in ("", path) else text
+
+
+class FieldCheck:
+    """Compares the records with the options, before each becomes a command. The reader has already found the id.
+
+    A CSV header says which fields all rows have. JSON has no header, and any line may lack its lane or metadata. There,
+    only a field that is spelt almost like the option shows a mistake.
+
+    A lane in another spelling is refused rather than matched, because the lane is a part of a command's identity.
+    Releases up to 0.6.0 submitted such rows without a lane. With one, they would be other commands, which conflict with
+    those in the cluster, and which a resume file would not keep from running again once the cluster has forgotten them.
+    """
+
+    def __init__(self, fields: Fields, warn: Callable[[str], None]) -> None:
+        self.fields, self._warn = fields, warn
+        named = [("payload", fields.payload), ("lane", fields.lane), *(("metadata", each) for each in fields.metadata)]
+        self._watched = dict.fromkeys(each for each in named if each[1])
+        """The options and paths about which nothing has been said yet."""
+        self._filled: set[str] = set()
+        """The paths at which some record has had a value."""
+        self._has_records = False
+
+    def record(self, line: int, value: Any, *, is_csv: bool) -> None:
+        """Raises :class:`FieldMissing`."""
+        for what, path in list(self._watched):
+            if (found := find(value, path)) is not MISSING:
+                if found not in (None, ""):
+                    self._filled.add(path)
+                continue
+            similar = similar_path(value, path)
+            if not is_csv and (not similar or what == "payload"):
+                continue  # The line has no lane or metadata, or is refused on its own for lack of a payload.
+            del self._watched[what, path]
+            problem = lack("the CSV header" if is_csv else "the line", value, path, what)
+            if refusal := self._refusal(problem, value, what, is_similar=bool(similar)):
+                raise refusal
+            if not (is_csv and similar):  # The CSV column of metadata is read in any letter case.
+                self._warn(f"line {line}: {problem}, so {_CONSEQUENCES[what]}")
+        self._has_records = True
+
+    def _refusal(self, problem: str, value: Any, what: str, *, is_similar: bool) -> FieldMissing | None:
+        if what == "metadata" or (what == "lane" and self.fields.lane in self._filled):
+            return None
+        if is_similar:
+            return FieldMissing(f"{problem}; spell them alike")
+        problem += f"; its columns are {shown(list(value))}"
+        if what == "payload" or self.fields.lane_required:
+            return FieldMissing(problem)
+        if self.fields.lane_column_optional:
+            return None
+        return FieldMissing(f"{problem}; correct the name, or pass --lane-missing none to submit without lanes")
+
+    def end(self) -> None:
+        """Call this when all of the input has been read."""
+        for what, path in self._watched:
+            if self._has_records and what in _CONSEQUENCES and path not in self._filled:
+                self._warn(f"--{what}-field: no line has {path!r}, so {_CONSEQUENCES[what]}")

@@ -1,0 +1,45 @@
+"""Tells the commands that a run has sent twice, as after a failover, from those that the cluster had before."""
+
+from __future__ import annotations
+
+from ...outbox.requests import Answer, Wait
+from ...outbox.state.codec import Command
+from ..payload import ReplayingRounded
+
+
+class OwnRepeats:
+    """Submits commands, and does not call a command replayed that the run itself has put into the log.
+
+    If an answer is lost, the client sends the command again, and the cluster says that it knows the id. The answer also
+    has the index of the command's entry. If that entry is later than all that existed when the line was first sent, it
+    is taken to be the line's own. Somebody else could have sent the same command in that very time, so this is good
+    enough for a summary, but not for the ``replayed`` that the client gives to programs.
+    """
+
+    def __init__(self, client: ReplayingRounded, last_index: int) -> None:
+        """``last_index`` is the end of the leader's log before the run, or 0 if that is not known."""
+        self._client = client
+        self._start_index = last_index
+        """No entry after this index is from before the run. While it is 0, no such index is known."""
+        self._answered_index = 0
+        self._is_unsure: dict[str, bool] = {}
+        """For each id in flight, whether its answer may be to a repeat."""
+
+    def note_unsure(self, operation_id: str) -> None:
+        if operation_id in self._is_unsure:
+            self._is_unsure[operation_id] = True
+
+    async def submit(self, command: Command, *, wait: Wait) -> Answer:
+        if command.operation_id in self._is_unsure:  # The input repeats a line that is still in flight.
+            return await self._client.submit(command, wait=wait)
+        self._is_unsure[command.operation_id], earlier_index = False, self._answered_index
+        try:
+            answer = await self._client.submit(command, wait=wait)
+        finally:
+            is_unsure = self._is_unsure.pop(command.operation_id)
+        self._answered_index = max(self._answered_index, answer.index)
+        if not answer.replayed:
+            self._start_index = self._start_index or answer.index
+        elif is_unsure and self._start_index and answer.index > max(self._start_index, earlier_index):
+            return answer._replace(replayed=False)
+        return answer
