@@ -1,7 +1,7 @@
-"""A *mark* is 64 bits that describe what became of an entry on one node (docs/machines.md). It is a stored format.
+"""A *mark* is 64 bits that describe what became of an entry on one node (docs/reference/machines.md).
 
-The upper half hashes what the entry has changed, the next 31 bits hash its result, and the lowest bit says whether it
-has enqueued anything. A hash of 0 is unknown, and agrees with every other.
+It is a stored format. The upper half hashes what the entry has changed, the next 31 bits hash its result, and the
+lowest bit says whether it has enqueued anything. A hash of 0 is unknown, and agrees with every other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides when an open database is verified, and how far (docs/machines.md)."""
+"""Decides when an open database is verified, and how far (docs/reference/machines.md)."""
 
 from __future__ import annotations
 

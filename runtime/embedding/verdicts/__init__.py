@@ -1,1 +1,1 @@
-"""What the log decides about the application's machine (docs/machines.md)."""
+"""What the log decides about the application's machine (docs/reference/machines.md)."""

@@ -1,4 +1,4 @@
-"""The leader's rule: from the voters' ballots to the next verdict (docs/machines.md). No clock and no I/O."""
+"""The leader's rule: from the voters' ballots to the next verdict (docs/reference/machines.md). No clock and no I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The leader makes the nodes compare all rows, a slice at a time (docs/machines.md)."""
+"""The leader makes the nodes compare all rows, a slice at a time (docs/reference/machines.md)."""
 
 from __future__ import annotations
 

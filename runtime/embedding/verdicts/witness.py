@@ -1,4 +1,4 @@
-"""Every node's side of the verdicts (``Referee``): it follows them, votes, and gives way (docs/machines.md)."""
+"""Every node's side of the verdicts (``Referee``): following, voting and giving way (docs/reference/machines.md)."""
 
 from __future__ import annotations
 
