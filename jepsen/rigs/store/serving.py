@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -53,5 +54,5 @@ async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitab
                 done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
                 await asyncio.gather(*done)
     except MachineTooOld as error:  # The story may have caused this, and each line of a traceback counts as an error.
-        print(json.dumps({"event": TOO_OLD, "level": "error", "error": error.message}), flush=True)
+        os.write(1, json.dumps({"event": TOO_OLD, "level": "error", "error": error.message}).encode() + b"\n")
         raise SystemExit(1) from error
