@@ -22,6 +22,7 @@ from ....base.errors import (
     ProposalAbandoned,
     ProposalRejected,
     ResultLost,
+    TransportError,
     all_errors,
 )
 from ....base.logs import get_logger
@@ -207,8 +208,14 @@ class Submissions:
                     raise
                 pause_s, unknown = PAUSE_S if unknown else 0, error
             except FencepostError as error:
-                raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it
+                raise after_unknown(unknown, self._with_cause(error))  # noqa: B904 - it stands for ``error``
             await asyncio.sleep(pause_s)
+
+    def _with_cause(self, error: FencepostError) -> FencepostError:
+        """The client only knows that it was closed before it sent a request. Say why the node has closed it."""
+        if (ended := self._ended) is None or (type(error), error.outcome) != (TransportError, Outcome.RETRY):
+            return error
+        return TransportError(f"not sent: {ended.message}", next_step=ended.next_step, outcome=Outcome.RETRY)
 
     async def _here(self, tries: _Tries, sent: asyncio.Future[Answer], deadline: float) -> Answer:
         """Wait for the local node's answer. Raises the node's refusal, or :class:`OutcomeUnknown`."""
