@@ -151,7 +151,7 @@ class HistoryStatus(Struct):
     """The founding, backup or forced recovery that a node's data comes from, if it is known.
 
     `excluded` says why the node takes no part in the cluster, and is empty if it does. `conflicts` names the members
-    whose history differs from this node's, each with the reason.
+    whose history differs from this node's, and the nodes of a second cluster that dial it, each with the reason.
     """
 
     origin: str = ""

@@ -248,6 +248,13 @@ class BootstrapMismatch(HandshakeRefused):
     code = "BOOTSTRAP_MISMATCH"
 
 
+class ClusterExists(BootstrapMismatch):
+    """A node that was started to found a cluster has met an older cluster of the same id, and has stopped."""
+
+    code = "CLUSTER_EXISTS"
+    exit_code = 2
+
+
 class ClusterMismatch(HandshakeRefused):
     """The two ends belong to different clusters."""
 

@@ -58,8 +58,8 @@ from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
 from ..raft.node.reads import LocalReads
 from ..raft.node.snapshots import SnapshotKeeper
+from ..transport.wire.founders import founder_name
 from ..transport.wire.handshake import LocalNode
-from ..transport.wire.history import founder_name
 from .drill.allowing import DrillCalls
 from .drill.permits import Drill
 from .drill.sources import guarded
@@ -232,6 +232,7 @@ class WiredNode:
             self.effects,
             self.sources,
             history=self.history.status,
+            peers=lambda: self.settings.peers,
             cluster_id=directory.cluster_id,
             admission=self.service.admission,
             nodes=nodes,
@@ -252,6 +253,7 @@ class WiredNode:
 
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()
+        facts.rivals = self.history.history.rivals()
         facts.rewrite = self.staging.host.rewrite if self.staging else None
         return facts
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import astuple
 
@@ -53,6 +53,7 @@ class HealthMonitor(LoopObserver):
         sources: SourceCoordinator,
         *,
         history: Callable[[], HistoryStatus],
+        peers: Callable[[], Iterable[str]],
         cluster_id: str,
         admission: Admission,
         nodes: NodeWatch,
@@ -67,6 +68,7 @@ class HealthMonitor(LoopObserver):
         self._effects = effects
         self._sources = sources
         self._history = history
+        self._peers = peers
         self._court = court
         self._admission = admission
         self._nodes = nodes
@@ -127,6 +129,8 @@ class HealthMonitor(LoopObserver):
             lost_effects=messages.lost_effects(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
         )
+        if (configuration := loop.raft.configuration).members == (loop.raft.node_id,):
+            facts.lone_peers = sorted({*self._peers()} - {loop.raft.node_id, *configuration.retired})
         self._nodes.add_to(facts)
         if (court := self._court) is not None:
             facts.stalled_nodes = {node: report.reason for node, report in sorted(court.stalls.reports().items())}

@@ -9,7 +9,14 @@ from ..base.errors import StorageError
 from ..base.token import FIRST_INCARNATION
 from ..raft.node.loop import RaftLoop
 from ..storage.directory.identity import DataDirectory
+from ..transport.wire import founders
 from ..transport.wire.history import History
+
+
+def refuse_second_cluster(directory: DataDirectory) -> None:
+    """Raise :class:`ClusterExists` if the directory's node has given up founding a cluster."""
+    if founders.gave_up(reason := directory.identity.excluded):
+        raise founders.cluster_exists(directory.node_id, reason)
 
 
 class HistoryKeeper:
@@ -28,7 +35,10 @@ class HistoryKeeper:
             excluded=directory.identity.excluded,
             met=directory.known_instances(),
             first_founder=directory.incarnation == FIRST_INCARNATION and bool(directory.voters),
+            first_run=directory.boot == 1,
             configuration=lambda: loop.raft.configuration,
+            has_log=lambda: loop.raft.log.last_index > 0,
+            now_ns=loop.now,
             changed=self._changed,
         )
         loop.raft.excluded = bool(self.history.excluded)
@@ -38,7 +48,7 @@ class HistoryKeeper:
         """The log's first entry was applied, and names the first leader's data directory and the time."""
         # A forced recovery keeps that entry, but begins a history of its own.
         if self._directory.incarnation == FIRST_INCARNATION:
-            self.history.take_origin(f"founding by {founder}")
+            self.history.take_origin(founders.FOUNDING + founder)
 
     def _changed(self, disconnect: bool) -> None:
         history, loop = self.history, self._loop
@@ -46,7 +56,10 @@ class HistoryKeeper:
             self._directory.record_history(history.origin, history.excluded)
         except StorageError as error:
             loop.fail(error)
-        if history.excluded:
+        if founders.gave_up(history.excluded):
+            # A wiped member stays up, so that `status` can show it. No cluster has this node as a working member.
+            loop.fail(founders.cluster_exists(self._directory.node_id, history.excluded))
+        elif history.excluded:
             loop.raft.excluded = True
             loop.step_down("excluded")
         if disconnect:

@@ -13,6 +13,7 @@ from ..storage.log.recovery import Recovered, Window
 from ..storage.log.store import FileLogStore
 from ..storage.snapshots.store import FileSnapshotStore, check_log_follows
 from .embedding.hosts.missing import NoApplication
+from .history import refuse_second_cluster
 from .machines import staging_of, state_machines
 from .ports import Ports, Settings
 
@@ -31,11 +32,12 @@ class Loaded(NamedTuple):
 
 
 def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loaded:
-    """Raises the storage errors of recovery, and what the application's ``prepare`` raises.
+    """Raises the storage errors of recovery, :class:`ClusterExists`, and what the application's ``prepare`` raises.
 
     Closing ``undo`` closes the log again.
     """
     directory, options = ports.directory, settings.options
+    refuse_second_cluster(directory)
     if staging := staging_of(ports.machine):
         staging.applier.program.require(directory.identity.machine_version, f"the log in {directory.path}")
     snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept)

@@ -167,6 +167,8 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     tls_warnings: Sequence[str] = ()
     expires_soon: bool = False
     rewrite: Rewrite | None = None
+    rivals: dict[str, str] = {}
+    """The nodes of a second cluster of this id that dial this node, each with the reason."""
     # Nodes that differ in these do not talk to each other. So only a client that asks all nodes can compare them.
     cluster_id: str = ""
     incarnation: str = ""
@@ -208,6 +210,8 @@ class Facts:
     machine_version: int = 1
     history_conflicts: Mapping[str, str] = field(default_factory=dict)
     """The reason why a node's history is not the cluster's, by node."""
+    lone_peers: Sequence[str] = ()
+    """The peers in the settings of a cluster's only member, apart from those that it has removed."""
     nodes: Sequence[NodeFacts] = ()
     members: Mapping[str, MemberFacts] = field(default_factory=dict)
     clocks: Clocks | None = None

@@ -57,7 +57,8 @@ class NodeSettings:
     http_require_credential: bool = False
     """Refuse anonymous callers of the HTTP API, on loopback too."""
     peers: Mapping[str, str] = field(default_factory=dict)
-    """The ``peer`` address of every other node, by node id."""
+    """The ``peer`` address of every other node, by node id. At the first start, these and this node are the voters of a
+    new cluster. Naming peers later adds no members; use ``join`` and :meth:`Node.add_member`."""
     join: bool = False
     """Wait to be added to an existing cluster with :meth:`Node.add_member` or ``fencepost member add``."""
     bootstrap: bool = True

@@ -10,7 +10,8 @@ overrides the environment (`FENCEPOST_SECTION_KEY`), which overrides the file.
 """
 
 PEERS = """\
-One `ID = "host:port"` line for each other node, giving its peer address.
+One `ID = "host:port"` line for each other node, giving its peer address. At a node's first start, these and the node
+itself are the voters of a new cluster. Adding lines later adds no members; use `fencepost member add`.
 """
 
 PROXY = """\
@@ -320,6 +321,7 @@ LIMITS = {
         ("transport.peers.link:PeerLimits.ping_s", "Silence on a link", "Pinged"),
         ("transport.peers.link:PeerLimits.missed_pings_max", "Consecutive missed pings", "Disconnected"),
         ("transport.peers.link:PeerLimits.backoff_most_s", "Delay before reconnecting", ""),
+        ("transport.wire.history:RIVAL_SILENCE_NS", "Silence of a second cluster of the same id", "No longer reported"),
     ],
     "Storage": [
         ("storage.log.segments:AHEAD_BYTES", "Space written ahead of the log", ""),

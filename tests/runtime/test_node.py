@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.base.errors import NoLeader
+from fencepost.base.errors import ClusterExists, NoLeader
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.state.codec import Command
 from fencepost.raft.core.events import Role
@@ -185,31 +185,39 @@ async def test_stopping_leader_hands_over_first(tmp_path: Path) -> None:
         assert {node.loop.raft.current_term for node in cluster.nodes.values()} == {term + 1}
 
 
+async def test_founders_with_different_voters_refuse_each_other_before_either_has_a_log(tmp_path: Path) -> None:
+    async with Servers(tmp_path, "n1", "n2", "n3", "n4") as cluster:
+        cluster.write("n3", ("n1", "n2", "n3"))
+        cluster.write("n2", ("n2", "n3", "n4"))
+        await cluster.start("n2", "n3")
+        await eventually_async(partial(says, cluster.nodes["n3"], "n2", "n2, n3, n4, and node n3 with others"))
+        await eventually_async(partial(says, cluster.nodes["n2"], "n3", "n1, n2, n3, and node n2 with others"))
+        assert [node.directory.known_instances() for node in cluster.nodes.values()] == [{}, {}]
+
+
 @pytest.mark.scenario("S56")
 async def test_node_with_other_initial_voters_is_refused_until_reset(tmp_path: Path) -> None:
-    """The remedy for BOOTSTRAP_MISMATCH: correct the node's file and remove its directory, but keep its id."""
+    """The remedy: correct the node's file and remove its directory, but keep its id."""
     names = ("n1", "n2", "n3")
     async with Servers(tmp_path, *names, "n4") as cluster:
         cluster.write("n1", names)
         cluster.write("n3", names)
         cluster.write("n2", ("n2", "n3", "n4"))
-        await cluster.start(*names)
+        await cluster.start("n1", "n3")
         await eventually_async(cluster.leader)
-        two = cluster.nodes["n2"]
+        await cluster.start("n2")
+        two = cluster.nodes.pop("n2")
+        assert isinstance(await two.loop.failed, ClusterExists)
+        await two.close()
         for name in ("n1", "n3"):
-            await eventually_async(partial(says, cluster.nodes[name], "n2", f"n2, n3, n4, and node {name} with others"))
             assert "n2" not in cluster.nodes[name].directory.known_instances()
-        await eventually_async(lambda: says(two, "n3", "n1, n2, n3, and node n2 with others"))
         async with cluster.client() as client:
             assert not (await client.submit(credit("before"))).replayed
             assert two.loop.raft.log.last_index == 0
             # A corrected file alone changes nothing.
-            await cluster.stop("n2")
             cluster.write("n2", names)
-            await cluster.start("n2")
-            two = cluster.nodes["n2"]
-            await eventually_async(lambda: says(two, "n3", "and node n2 with others"))
-            await cluster.stop("n2")
+            with pytest.raises(ClusterExists, match="this member was first started with other peers"):
+                await cluster.start("n2")
             shutil.rmtree(tmp_path / "n2")
             await cluster.start("n2")
             await eventually_async(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)

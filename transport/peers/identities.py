@@ -99,7 +99,8 @@ class PeerIdentities:
 
     def hello_to(self, peer: str, address: str = "", *, unexpected: bool = False) -> Hello:
         known = self._known_instances.get(peer, "") if self.history.answers_for(peer) else ""
-        return structs.replace(hello_to_peer(self._node, peer, address, unexpected=unexpected), to_instance_id=known)
+        hello = hello_to_peer(self._node, peer, address, unexpected=unexpected)
+        return structs.replace(hello, to_instance_id=known, is_new=self.history.is_new)
 
     def check_welcome(self, peer: str, welcome: Welcome) -> None:
         """Check a peer that this node dialled. Raises :class:`HandshakeRefused` or a storage error."""
@@ -113,9 +114,14 @@ class PeerIdentities:
         # A node that waits to join is dialled only by the cluster that has added it. If an earlier contact with a wrong
         # directory made it refuse that cluster's leader, it could never read the record.
         known = {} if self.history.waits_to_join else self._known_instances
-        with self._checking(hello.node_id):
-            check_peer_hello(self._node, hello, peers=self.peers, known_instances=known, retired=self.retired)
-            self._admit(hello, dialled=False)
+        try:
+            with self._checking(hello.node_id):
+                check_peer_hello(self._node, hello, peers=self.peers, known_instances=known, retired=self.retired)
+                self._admit(hello, dialled=False)
+        except FencepostError as error:
+            self.history.note_hello(hello, error)
+            raise
+        self.history.note_hello(hello, None)
 
     @contextmanager
     def _checking(self, peer: str) -> Iterator[None]:

@@ -123,6 +123,8 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether a peer knows what a drill may not do."""
     program: bytes = b""
     """What else a peer's state machine can do (``runtime/embedding/applying/program.py``)."""
+    is_new: bool = False
+    """Whether the sender, if it is a founder, gives up when it meets an older cluster (founders.py)."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.

@@ -8,7 +8,7 @@ two leaders. Only the initial list counts, and a node that joined has none. :mod
 keep two histories apart.
 
 An unknown node of the same cluster is admitted, because a joining or lagging node learns the membership from the log.
-Removed nodes are refused.
+Removed nodes are refused, and so are the founders of a second cluster (:mod:`.founders`).
 """
 
 from __future__ import annotations
@@ -173,6 +173,8 @@ def check_peer_hello(
         # Only here is the sender known to be neither removed nor wiped itself.
         local.history.disowned_by(hello.node_id, hello.origin)
         local.history.check_included()
+    if local.history is not None:
+        local.history.check_founder(hello, local.bootstrap_digest)
     _check_bootstrap(local, hello.node_id, hello.bootstrap_digest)
 
 

@@ -10,7 +10,7 @@ takes that of the first member that it meets.
 **Exclusion.** Refusing a wiped node is not enough, because a majority of wiped nodes would elect each other. So a node
 that a member knows under another instance excludes itself: it never votes, leads or connects again. This is stored in
 its data directory, and thus holds after that member has stopped. An empty directory under the id of a removed node is
-excluded in the same way.
+excluded in the same way, and so is a new founder that meets an older cluster (:mod:`.founders`).
 
 A node believes only a peer that it would admit itself. Otherwise a wiped or removed node, whose memory of its peers may
 be wrong, could exclude a healthy majority. Nor does it believe a peer of a later founding, or one that contradicts
@@ -20,10 +20,10 @@ the log of their common origin.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from datetime import UTC, datetime
 
 from ...base.errors import (
     BootstrapMismatch,
+    ClusterExists,
     FencepostError,
     HistoryConflict,
     IncarnationMismatch,
@@ -33,18 +33,18 @@ from ...base.errors import (
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...raft.core.configuration import Configuration
+from . import founders
+from .codec import Hello
+from .founders import founded_on
 
 _log = get_logger("fencepost.transport")
 
 _CONFLICTS = (BootstrapMismatch, HistoryConflict, IncarnationMismatch, InstanceChanged)
+_OTHER_CLUSTER = (BootstrapMismatch, HistoryConflict)
 _NEXT_STEP = "fencepost explain HISTORY_CONFLICT"
-_FOUNDED_ON = " on "
 _IMPORT = "import of the database "
-
-
-def founder_name(node_id: str, instance_id: str, now_ns: int) -> str:
-    """Name a founding. Its time tells operators and nodes which of two foundings came first."""
-    return f"{node_id}/{instance_id}{_FOUNDED_ON}{datetime.fromtimestamp(now_ns // SECOND, UTC):%Y-%m-%dT%H:%M:%SZ}"
+RIVAL_SILENCE_NS = 30 * SECOND
+"""A node of a second cluster dials about once a second. After this much silence, it counts as stopped."""
 
 
 def import_origin(sha256: str) -> str:
@@ -60,16 +60,12 @@ def check_imported(node_id: str, origin: str, other_origin: str, *, is_founder: 
         )
 
 
-def _founded_on(origin: str) -> str:
-    """The time of a founding, as sortable text. Older versions recorded none, so their foundings sort first."""
-    return origin.partition(_FOUNDED_ON)[2]
-
-
 class History:
     """One node's origin, whether it is excluded, and the peers whose history differs.
 
     ``met`` are the peers that the data directory knows. ``first_founder`` says that it was made to found the first
-    incarnation. ``configuration`` returns the current membership. ``changed(disconnect)`` must store ``origin`` and
+    incarnation, and ``first_run`` that it is open for the first time. ``configuration`` returns the current membership,
+    and ``has_log`` whether the node has any entry or snapshot. ``changed(disconnect)`` must store ``origin`` and
     ``excluded`` durably and, with ``disconnect``, close all connections to peers.
     """
 
@@ -81,7 +77,10 @@ class History:
         excluded: str = "",
         met: Collection[str] = (),
         first_founder: bool = False,
+        first_run: bool = False,
         configuration: Callable[[], Configuration] = lambda: Configuration(()),
+        has_log: Callable[[], bool] = lambda: True,
+        now_ns: Callable[[], int] = lambda: 0,
         changed: Callable[[bool], None] = lambda disconnect: None,
     ) -> None:
         self._node_id = node_id
@@ -93,13 +92,41 @@ class History:
         self._admitted_origins = {origin} - {""}
         self._accepted_by = set(met)
         self._first_founder = first_founder
+        self._first_run = first_run
         self._configuration = configuration
+        self._has_log = has_log
+        self._now_ns = now_ns
         self._changed = changed
         self._conflicts: dict[str, str] = {}
+        self._rivals: dict[str, tuple[str, int]] = {}
+        """For each node of a second cluster: the reason, and when that node last dialled this one."""
 
     def conflicts(self) -> dict[str, str]:
-        """The members whose history differs from this node's, each with the reason."""
-        return {peer: self._conflicts[peer] for peer in self._configuration().members if peer in self._conflicts}
+        """The members whose history differs from this node's, and the rivals, each with the reason."""
+        members = self._configuration().members
+        return self.rivals() | {peer: self._conflicts[peer] for peer in members if peer in self._conflicts}
+
+    def rivals(self) -> dict[str, str]:
+        """The nodes that are no members, but run a second cluster of this id which counts this node as a member."""
+        since_ns = self._now_ns() - RIVAL_SILENCE_NS
+        return {peer: reason for peer, (reason, heard_ns) in self._rivals.items() if heard_ns > since_ns}
+
+    @property
+    def is_new(self) -> bool:
+        """Whether this node, if it is a founder, gives up when it meets an older cluster."""
+        return not self._has_log() or (self._first_run and self.origin.startswith(founders.FOUNDING))
+
+    def check_founder(self, hello: Hello, own_digest: str) -> None:
+        """Raise :class:`ClusterExists` if a new founder of another cluster dials, and this node's cluster is older."""
+        configuration = self._configuration()
+        if not (hello.bootstrap_digest and hello.is_new and self._node_id in configuration.members):
+            return
+        if own_digest:
+            is_foreign = hello.bootstrap_digest != own_digest
+        else:  # A node that joined does not know the first voters, but each of them is a member or was removed.
+            is_foreign = hello.node_id not in (*configuration.members, *configuration.retired)
+        if is_foreign and founders.is_older(self.origin, has_log=self._has_log(), than=hello.origin):
+            raise founders.refusal(self._node_id, configuration.members, hello.node_id)
 
     @property
     def waits_to_join(self) -> bool:
@@ -149,6 +176,21 @@ class History:
         self._accepted_by.add(peer)
         self._conflicts.pop(peer, None)
 
+    def note_hello(self, hello: Hello, refusal: FencepostError | None) -> None:
+        """Note whether a node that has dialled this one is a rival. Without an origin, it has no cluster yet."""
+        peer = hello.node_id
+        if refusal is None:
+            self._rivals.pop(peer, None)
+        elif hello.origin and isinstance(refusal, _OTHER_CLUSTER) and not self.excluded:
+            members = self._configuration().members
+            if self._node_id not in members or peer in members:
+                return
+            reason = f"it runs a second cluster of this id, which comes from the {hello.origin}"
+            rivals = self.rivals()
+            if peer not in rivals:
+                _log.error("history_conflict", peer=peer, reason=reason, code=refusal.code, next_step=_NEXT_STEP)
+            self._rivals = {each: self._rivals[each] for each in rivals} | {peer: (reason, self._now_ns())}
+
     def note_refusal(self, peer: str, error: FencepostError) -> None:
         """Note that either end refused a handshake."""
         if not isinstance(error, _CONFLICTS) or self.excluded or peer not in self._configuration().members:
@@ -166,6 +208,8 @@ class History:
         if peer not in self._accepted_by and self._configuration().is_voter(peer):
             if isinstance(error, InstanceChanged):
                 self.disowned_by(peer)
+            elif isinstance(error, ClusterExists):
+                self._exclude(error.message)
             elif isinstance(error, NotAMember):
                 self._exclude(f"{peer} says that it was removed from the cluster")
             elif isinstance(error, IncarnationMismatch) and self._first_founder:
@@ -175,7 +219,7 @@ class History:
 
     def disowned_by(self, peer: str, origin: str = "") -> None:
         """A member knows this node under another instance. ``origin`` is the member's, if it has named one."""
-        if self.origin and _founded_on(origin) > _founded_on(self.origin):
+        if self.origin and founded_on(origin) > founded_on(self.origin):
             return  # The peer met the empty directory with which the cluster was founded again.
         if self._recorded and origin and origin == self.origin:
             return  # The peer still goes by its first contact, and will read the record when it catches up.
