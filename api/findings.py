@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from msgspec.structs import replace
 
@@ -10,7 +10,7 @@ from ..base.settings import format_duration
 from ..base.values import encodable
 from ..outbox.health.facts import Facts, NodeFacts, ResourceFacts, SourceFacts
 from ..outbox.health.findings import assess, by_severity
-from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports
+from ..outbox.health.nodes import SEEN_BY_OTHERS, of_reports, remedy_for_silence
 from ..outbox.status import Finding, HealthState, Severity
 from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Status, Timing, Tls, retention_text
 
@@ -22,7 +22,7 @@ _NEEDS_A_PERSON = ("node", Severity.ATTENTION)
 def findings_of(status: Status) -> list[Finding]:
     """A node before 0.5.0 sends no findings. Its own verdicts then stand, and the rest of its status is assessed."""
     if status.findings is not None:
-        return status.findings
+        return [_with_cause_of_silence(each, status.history.conflicts) for each in status.findings]
     readings = [("resource", name, each.health) for name, each in status.resources.items() if not each.pause]
     readings += [("source", name, each.health) for name, each in status.sources.items()]
     verdicts = [
@@ -40,6 +40,14 @@ def findings_of(status: Status) -> list[Finding]:
         history_conflicts=status.history.conflicts,
     )
     return verdicts + assess(facts)
+
+
+def _with_cause_of_silence(finding: Finding, refused: Container[str], running: Container[str] = ()) -> Finding:
+    """A leader cannot tell whether a silent member runs, and up to 0.6.0 it advises to start even a refused one."""
+    if (finding.subject, finding.cause) != ("node", "silent"):
+        return finding
+    is_refused, runs = finding.name in refused, finding.name in running
+    return replace(finding, remedy=remedy_for_silence(refused=is_refused, runs=runs)) if is_refused or runs else finding
 
 
 def halts_of(status: Status) -> list[Finding]:
@@ -60,8 +68,9 @@ def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:
     # A status is more recent than a report.
     is_complete = {each.node_id for each in nodes} >= {*best.voters, *best.outgoing, *best.learners}
     renewed = {(each.name, each.cause) for each in seen}
+    refused = {*best.history.conflicts, *(each.node_id for each in nodes if each.history.excluded)}
     kept = [
-        each
+        _with_cause_of_silence(each, refused, {each.node_id for each in nodes})
         for each in known
         if each.subject != "node"
         or each.cause in SEEN_BY_OTHERS

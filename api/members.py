@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from ..base.principal import READ
 from ..raft.core.configuration import Configuration
@@ -32,7 +32,11 @@ class Membership(Struct):
 
 
 class Member(Struct):
-    """`part` is voter, learner, incoming voter or outgoing voter. Only the leader knows the progress of others."""
+    """`part` is voter, learner, incoming voter or outgoing voter. Only the leader knows the progress of others.
+
+    `last_contact_s` covers only the leader's term. For a member that has not answered in it, `silent_s` says for how
+    long at least it has been away, or is null if it is not known to have run. Releases up to 0.6.0 do not send that.
+    """
 
     node: str
     part: str
@@ -42,6 +46,7 @@ class Member(Struct):
     match_index: int | None
     behind: int | None
     last_contact_s: float | None
+    silent_s: float | UnsetType | None = UNSET
 
 
 class MemberList(QueryReply):

@@ -22,7 +22,7 @@ class SnapshotProgress(Struct):
 
 
 class Peer(Struct):
-    """The link to another node. Only a leader reports the last three fields."""
+    """The link to another node. Only a leader reports the last four fields."""
 
     connected: bool
     client_address: str
@@ -32,6 +32,7 @@ class Peer(Struct):
     match_index: int | UnsetType = UNSET
     replicating: bool | UnsetType = UNSET
     snapshot: SnapshotProgress | UnsetType | None = UNSET
+    last_contact_s: float | UnsetType | None = UNSET
 
 
 class RefusedRow(Struct):
@@ -233,6 +234,8 @@ class Status(QueryReply, kw_only=True):
     peers: dict[str, Peer]
     tls: Tls = field(default_factory=Tls)
     disk: Disk
+    data_bytes: int | None = None
+    """The size of the log, snapshots, archive and a SqliteMachine's files. Null for a probe, and up to 0.6.0."""
     clock: Clocks | None = None
     resources: dict[str, ResourceStatus]
     sources: dict[str, SourceStatus] = field(default_factory=dict)

@@ -1,46 +1,82 @@
-"""Suggests which node to start when a majority is down."""
+"""Says which nodes to start when a command finds no node, or no leader."""
 
 from __future__ import annotations
 
 import glob
 import shlex
 import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
-from ..base.errors import FencepostError
+from ..base.errors import FencepostError, NoLeader
 from ..base.settings import read_file_text
+from .app import current_session
 
-_DOWN = ("connection refused", "no answer")
+if TYPE_CHECKING:
+    from .commands.health.cluster_view import ClusterView
+
+SURVEY_S = 1.0
+"""How long a command that has found no leader may go on, to find out which voters are missing."""
+_REFUSED, _UNANSWERED = "connection refused", "no answer"
 
 
 def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Path]) -> None:
-    """If ``error`` shows that a majority is down, suggest starting a node whose configuration is in ``folders``."""
-    answers = dict(line.split("  ", 1) for line in error.tried if "  " in line)
-    down = [address for address in endpoints if answers.get(address, "").startswith(_DOWN)]
-    need = len(endpoints) // 2 + 1
-    if not down or len(endpoints) - len(down) >= need:
-        return
-    if "up, but excluded" in answers.values():  # Counting endpoints would mislead, and the error has better advice.
-        return
-    file = next(iter(_files_of(down, folders)), "")
-    some = f"{len(down)} of {len(endpoints)} endpoints do not answer"
-    majority = f" and a majority needs {need}" if len(endpoints) > 1 else ""
-    if file:
-        start = f"Start one:  fencepost node start --config {shlex.quote(str(file))}"
-    else:  # The user of Node.single has no such file.
-        start = "Start a node, or the application that runs it"
-    error.next_step = f"{some}{majority}. {start}"
+    """Replace the next step of ``error`` if nodes must be started. ``folders`` may hold their configuration files."""
+    if isinstance(error, NoLeader):
+        step = way_to_a_leader(_view_for(error), folders)
+    else:
+        step = _way_to_a_node(error.tried, endpoints, folders)
+    error.next_step = step or error.next_step
 
 
-def _files_of(addresses: Sequence[str], folders: Iterable[Path]) -> Iterable[Path]:
-    """Configuration files of nodes whose client address is one of these."""
+def _view_for(error: NoLeader) -> ClusterView:
+    from .commands.health.leadership import Leaderless
+    from .commands.health.survey import survey
+
+    if isinstance(error, Leaderless):
+        return error.view
+    session = current_session()
+    return session.run(lambda client: survey(client, session.settings, SURVEY_S))
+
+
+def way_to_a_leader(view: ClusterView, folders: Iterable[Path]) -> str:
+    """Empty unless the voters that are up are known to be no majority."""
+    from .commands.health.leadership import absent_voters, hangs, is_beyond_starting, way_to_a_majority
+
+    down = [] if is_beyond_starting(view) else [each for each in absent_voters(view) if not hangs(view.of_member(each))]
+    for path, cluster, node in _node_files(folders) if down else ():
+        if cluster.get("id") == view.cluster_id and node.get("id") in down:
+            return f"{way_to_a_majority(view)}. {_start(path)}"
+    return way_to_a_majority(view)
+
+
+def _way_to_a_node(tried: Sequence[str], endpoints: Sequence[str], folders: Iterable[Path]) -> str:
+    """Without any answer the members are unknown, and so is the size of a majority."""
+    answers = dict(line.split("  ", 1) for line in tried if "  " in line)
+    if not all(answers.get(address, "").startswith((_REFUSED, _UNANSWERED)) for address in endpoints):
+        return ""
+    silent = f"{len(endpoints)} of {len(endpoints)} endpoints do not answer"
+    if not (down := [address for address in endpoints if answers[address].startswith(_REFUSED)]):
+        return f"{silent}. Look for a frozen process, a stopped machine or a cut network"
+    file = next((path for path, _, node in _node_files(folders) if node.get("client") in down), None)
+    # The user of Node.single has no such file.
+    return f"{silent}. {_start(file) if file else 'Start a node, or the application that runs it'}"
+
+
+def _start(file: Path) -> str:
+    return f"Start one:  fencepost node start --config {shlex.quote(str(file))}"
+
+
+def _node_files(folders: Iterable[Path]) -> Iterator[tuple[Path, dict[str, Any], dict[str, Any]]]:
+    """The configuration files of nodes, each with its tables ``cluster`` and ``node``."""
     for folder in folders:
         for name in sorted(glob.glob("*.toml", root_dir=folder)):  # glob finds nothing in an unreadable folder.
             path = folder / name
             try:
-                node = tomllib.loads(read_file_text(path)).get("node")
+                tables = tomllib.loads(read_file_text(path))
             except ValueError:
                 continue
-            if isinstance(node, dict) and node.get("client") in addresses:
-                yield path
+            cluster, node = tables.get("cluster", {}), tables.get("node")
+            if isinstance(cluster, dict) and isinstance(node, dict):
+                yield path, cluster, node

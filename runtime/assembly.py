@@ -58,6 +58,7 @@ from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
 from ..raft.node.reads import LocalReads
 from ..raft.node.snapshots import SnapshotKeeper
+from ..storage.directory.usage import DataSize
 from ..transport.wire.founders import founder_name
 from ..transport.wire.handshake import LocalNode
 from .drill.allowing import DrillCalls
@@ -345,6 +346,8 @@ class WiredNode:
             addresses=self._addresses,
             tls=self.tls_status,
             disk=self.disk_status,
+            data_bytes=DataSize(self.directory, self._on_disk.state.file_bytes if self._on_disk else dict, loop.now),
+            silent_s=lambda peer: self._nodes.silent_s(peer),
             happened=self.events.since,
         )
         self.handover = TransferCalls(loop, effects, leader_address=address)

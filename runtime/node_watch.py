@@ -63,6 +63,14 @@ class NodeWatch(LoopObserver):
                 # A new node learns that it is a member from its first snapshot, for which it may have no room.
                 self._network.send(self._loop.raft.leader, NodeReport(report))
 
+    def silent_s(self, peer: str) -> float | None:
+        """For how long at least a member has been away; None if it is not known to have run."""
+        if not self._network.identities.has_met(peer):
+            return None
+        now = self._loop.now()
+        # The member may have been up until just before the next look.
+        return max(now - self._heard_at.get(peer, now) - LOOK_NS, 0) / SECOND
+
     def reports(self) -> list[NodeFacts]:
         """This node's comes first."""
         return [self._own_facts(), *self._reports.current().values()]

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import asdict
 
 from ...base.errors import NotFound, NotLeader
@@ -87,6 +88,9 @@ class NodeQueries:
     """Peer addresses by node id."""
     tls: Callable[[], api.Tls]
     disk: Callable[[], api.Disk]
+    data_bytes: Callable[[], int]
+    silent_s: Callable[[str], float | None]
+    """For how long a member has been away, in any term; None if it is not known to have run."""
     happened: Callable[[int], list[Any]]
     """Returns this node's local events that follow the given event number."""
     sources: Callable[[], dict[str, api.SourceStatus]]
@@ -105,6 +109,7 @@ class NodeQueries:
             if peer := peers.get(node):
                 peer.match_index, peer.replicating = progress.match_index, progress.state is ProgressState.REPLICATE
                 peer.snapshot = _snapshot_progress(progress)
+                peer.last_contact_s = self._last_contact_s(progress)
         election = self.machine.elections[-1] if self.machine.elections else None
         return api.Status(
             node_id=self.node_id,
@@ -144,6 +149,7 @@ class NodeQueries:
             peers=peers,
             tls=self.tls(),
             disk=self.disk(),
+            data_bytes=None if request.probe else self.data_bytes(),
             clock=self.loop.cluster_time.status(),
             resources=resources,
             sources=self.sources(),
@@ -195,7 +201,8 @@ class NodeQueries:
                     connected=None if own else node in links and links[node].connected,
                     match_index=raft.durable_index if own else progress.match_index if progress else None,
                     behind=raft.log.last_index - progress.match_index if progress else None,
-                    last_contact_s=(raft.now - progress.contact_at) / 1e9 if progress and progress.heard else None,
+                    last_contact_s=self._last_contact_s(progress),
+                    silent_s=self.silent_s(node) if progress and not progress.heard else UNSET,
                 )
             )
         return MemberList(
@@ -205,6 +212,9 @@ class NodeQueries:
             configuration_index=raft.configuration_index,
             committed=raft.configuration_index <= raft.commit_index,
         )
+
+    def _last_contact_s(self, progress: Progress | None) -> float | None:
+        return (self.loop.raft.now - progress.contact_at) / 1e9 if progress and progress.heard else None
 
     def _outbox(self) -> api.Outbox:
         machine = self.machine

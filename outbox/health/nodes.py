@@ -62,7 +62,7 @@ def _seen_by_others(facts: Facts) -> Iterator[Finding]:
         found = partial(Finding, "node", node)
         if member.silent_ns >= facts.stall_after_ns:
             message = f"{node} has not answered for over {format_duration(facts.stall_after_ns)}"
-            remedy = "start it, or replace it before another node fails; see:  fencepost member list"
+            remedy = remedy_for_silence(refused=node in facts.history_conflicts)
             yield found(Severity.ATTENTION if member.votes else Severity.NOTICE, "silent", message, remedy)
         elif member.behind > LAG_ENTRIES_MAX:
             message = f"{node} is {member.behind:,} entries behind"
@@ -72,6 +72,18 @@ def _seen_by_others(facts: Facts) -> Iterator[Finding]:
                 message,
                 "unless it is receiving a copy of the state, check its disk and its network",
             )
+
+
+def remedy_for_silence(*, refused: bool, runs: bool = False) -> str:
+    """A member is silent if it is down, but also if it is frozen, cut off, or ``refused`` for its history."""
+    if refused:
+        return f"its data was wiped or has another history, so a restart does not help; see:  {_HISTORY}"
+    if runs:
+        return "it runs, so check the network and the certificates between it and the other nodes"
+    return (
+        "start it if it is down, and otherwise look for a frozen process or a cut network; "
+        "or replace it before another node fails; see:  fencepost member list"
+    )
 
 
 def of_reports(nodes: Sequence[NodeFacts], clocks: Clocks | None) -> Iterator[Finding]:

@@ -62,7 +62,7 @@ def test_refused_tokens_and_commands_taken_over_are_counted(degraded: Cluster) -
 def test_unreachable_nodes_are_named(degraded: Cluster) -> None:
     result = run("cluster", "events", "--endpoints", degraded.endpoints)
     assert result.exit_code == 0
-    assert f"warning: {degraded.addresses['n3']} does not answer; its events are missing" in result.stderr
+    assert f"warning: n3 ({degraded.addresses['n3']}) does not answer; its events are missing" in result.stderr
     assert run("cluster", "events", "--endpoints", unused_address()).exit_code == 3
 
 

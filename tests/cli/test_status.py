@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import signal
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,15 +13,16 @@ import pytest
 from fencepost.api.method import to_wire
 from fencepost.api.status import GetStatus, Status
 from fencepost.base.errors import NoEndpoint, NoLeader
-from fencepost.cli.advice import advise
-from fencepost.cli.commands.health.cluster_view import leader_of, require_leader, without_guesses
+from fencepost.cli.advice import way_to_a_leader
+from fencepost.cli.commands.health.cluster_view import ClusterView
+from fencepost.cli.commands.health.leadership import leader_of, require_leader
 from fencepost.cli.commands.health.status import show, summarise
 from fencepost.cli.commands.health.status_notes import member_lines, warnings
 from fencepost.cli.output import Renderer
-from fencepost.transport.client.settings import ClientSettings
 
 from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
 from .running import error_of, run, run_json, run_one_poll, start
+from .statuses import MakeStatus, status_maker
 
 
 @pytest.mark.requirement(94)
@@ -42,22 +42,14 @@ def test_status_shows_every_node_as_a_table_and_as_json(trio: Cluster) -> None:
     assert body["leader"]["confirmed"] is True
     assert [row["node"] for row in body["nodes"]] == ["n1", "n2", "n3"]
     assert body["warnings"] == []
-
-
-def test_default_endpoint_without_a_node_is_left_out_only_if_every_member_answers(trio: Cluster) -> None:
-    def shown(*nodes: str, **sources: str) -> int:
-        answers = {
-            node: GetStatus().parse_reply(trio.client.call("status", {}, endpoint=trio.addresses[node]))
-            for node in nodes
-        }
-        return len(without_guesses({**answers, "unused": NoEndpoint("refused")}, ClientSettings(sources=sources)))
-
-    assert (shown(*THREE), shown(*THREE, endpoints="flag --endpoints"), shown("n1", "n2")) == (3, 4, 3)
+    assert lines[0].split()[-3:] == ["RELEASE", "DATA", "NOTE"]
+    assert re.fullmatch(rf"{body['nodes'][0]['version']} [\d.]+[KM]iB -", " ".join(lines[1].split()[-3:]))
 
 
 def test_tsv_and_jsonl_have_one_row_per_node(trio: Cluster) -> None:
     tsv = run("status", "--endpoints", trio.endpoints, "-o", "tsv").stdout.splitlines()
     assert [line.split("\t")[1] for line in tsv] == ["node", "n1", "n2", "n3"]
+    assert tsv[0].split("\t")[9:] == ["pending", "note", "release", "data_bytes"]
     rows = [
         json.loads(line) for line in run("-o", "jsonl", "status", "--endpoints", trio.endpoints).stdout.splitlines()
     ]
@@ -69,7 +61,7 @@ def test_no_leader_exits_with_4_and_no_endpoint_with_3(leaderless: Cluster) -> N
     assert result.exit_code == 4
     assert json.loads(result.stdout)["leader"] is None
     tried = error_of(result)["tried"]
-    assert tried[0] == f"{leaderless.addresses['n1']}  up, follower in term 0"
+    assert tried[0] == f"{leaderless.addresses['n1']}  up, follower in term 0 (n1)"
     assert "refused" in tried[2]
     result = run("status", "--endpoints", unused_address())
     assert (result.exit_code, "error NO_ENDPOINT: no node could be reached" in result.stderr) == (3, True)
@@ -91,29 +83,14 @@ def test_differing_definitions_are_a_warning(tmp_path: Path) -> None:
             assert "definitions differ" in quiet.stderr, "a warning is no notice"
 
 
-MakeStatus = Callable[..., Status]
-
-
 @pytest.fixture(scope="module")
 def node(running_trio: Cluster) -> MakeStatus:
-    """Returns a function that copies a real status with changes. A dict argument is merged into the existing dict."""
-    real = running_trio.call("status") | {"confirmed": False, "peers": {}}
-
-    def merged(old: Any, new: Any) -> Any:
-        if isinstance(old, dict) and isinstance(new, dict):
-            return old | {key: merged(old.get(key), value) for key, value in new.items()}
-        return new
-
-    def make(name: str, role: str, term: int, leader: str, **more: Any) -> Status:
-        own = {"node_id": name, "role": role, "term": term, "leader": leader, "leader_client_address": f"{leader}:1"}
-        return GetStatus().parse_reply(merged(real, {**own, "applied_index": 1, **more}))
-
-    return make
+    return status_maker(running_trio)
 
 
 def test_commands_for_a_resource_that_is_not_defined_are_counted_and_named(node: MakeStatus) -> None:
     resources = {"ledger": {"pending": 2}}
-    body = summarise({"a:1": node("n1", "leader", 3, "n1", resources=resources, undefined={"legder": 1})})
+    body = summarise(ClusterView({"a:1": node("n1", "leader", 3, "n1", resources=resources, undefined={"legder": 1})}))
     row = body["nodes"][0]
     assert (row["pending"], row["error"]) == (3, "legder: not defined here, and 1 waiting for it")
 
@@ -124,22 +101,22 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
         "n1:1": node("n1", "leader", 2, "n1", confirmed=True, history={"conflicts": conflicts}),
         "n3:1": node("n3", "follower", 9, "", confirmed=False, history={"excluded": excluded}),
     }
-    assert leader_of(answers).confirmed
-    assert ["HISTORY_CONFLICT" in each for each in warnings(answers)] == [True]
+    assert leader_of(ClusterView(answers)).confirmed
+    assert ["HISTORY_CONFLICT" in each for each in warnings(ClusterView(answers))] == [True]
 
 
 @pytest.mark.parametrize(
     ("states", "members", "advice"),
     [
-        ("up down down", {}, r"2 of 3 endpoints do not answer and a majority needs 2\. Start a node.*"),
+        ("up down down", {}, r"2 of the 3 voters must be up; start those that are down: n2, n3"),
         ("up up down", {}, r"a majority of the voters is up; if no election succeeds, check .*"),
         ("up up excluded", {}, r"a majority of the voters is up; .*"),
         ("up apart down", {}, r"the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"),
-        ("up excluded down", {}, r"excluded voters \(n2\) do not count .*; start those that are down: n3"),
-        ("excluded down down", {}, r"excluded voters \(n1\) do not count .*; start those that are down: n2, n3"),
+        ("up excluded down", {}, r".*; those that are excluded do not count: n2; start those that are down: n3"),
+        ("excluded down down", {}, r".*; those that are excluded do not count: n1; start those that are down: n2, n3"),
         ("up excluded excluded", {}, r"excluded voters \(n2, n3\) leave no majority; restart .* --dry-run"),
         ("down excluded excluded", {}, r".* leave no majority, even with those that are down \(n1\); .* --dry-run"),
-        ("up down excluded", {"voters": ["n1", "n2"]}, r"a majority of the voters must be up; .* down: n2"),
+        ("up down excluded", {"voters": ["n1", "n2"]}, r"2 of the 2 voters must be up; .* down: n2"),
         ("up up excluded", {"outgoing": ["n1", "n3"]}, r"excluded voters \(n3\) leave no majority; .*"),
         ("up", {"voters": []}, r"the nodes that answer are not members; .*"),
     ],
@@ -153,8 +130,8 @@ def test_without_a_leader_the_advice_fits_the_voters(node: MakeStatus, states: s
         for name, state in zip(THREE, states.split(), strict=False)
     }
     with pytest.raises(NoLeader) as raised:
-        require_leader(answers)
-    advise(raised.value, list(answers), [])
+        require_leader(ClusterView(answers))
+    assert way_to_a_leader(ClusterView(answers), []) in ("", raised.value.next_step)
     assert re.fullmatch(advice, raised.value.next_step)
 
 
@@ -162,19 +139,20 @@ def test_status_shows_both_foundings(node: MakeStatus) -> None:
     origins = {"n1": "founding on Monday", "n2": "founding on Friday", "n3": "founding on Friday", "n4": ""}
     answers = {f"{name}:1": node(name, "follower", 1, "", history={"origin": each}) for name, each in origins.items()}
     assert any(
-        "n1 from the founding on Monday; n2, n3 from the founding on Friday;" in each for each in warnings(answers)
+        "n1 from the founding on Monday; n2, n3 from the founding on Friday;" in each
+        for each in warnings(ClusterView(answers))
     )
 
 
 def test_status_warns_of_a_node_without_the_state_machine_of_the_others(node: MakeStatus) -> None:
     machines = {"n1": True, "n2": None, "n3": False}
     answers = {f"{name}:1": node(name, "follower", 1, "", state_machine=has) for name, has in machines.items()}
-    assert ["state machine is missing on n3," in each for each in warnings(answers)] == [True]
+    assert ["state machine is missing on n3," in each for each in warnings(ClusterView(answers))] == [True]
 
 
 def test_a_leader_is_confirmed_by_a_majority_or_its_lease(node: MakeStatus) -> None:
     def leader(**answers: Any) -> tuple[Any, ...] | None:
-        found = leader_of({f"{name}:1": answer for name, answer in answers.items()})
+        found = leader_of(ClusterView({f"{name}:1": answer for name, answer in answers.items()}))
         return found and (found.node, found.term, found.confirmed, found.gone)
 
     away = NoEndpoint("connection refused")
@@ -200,13 +178,15 @@ def test_during_a_membership_change_both_majorities_must_name_the_leader(node: M
 
     def confirmed(*names: str) -> bool:
         leads = {"n1:1": node("n1", "leader", 5, "n1", **joint)}
-        found = summarise(leads | {f"{name}:1": node(name, "follower", 5, "n1", **joint) for name in names})
+        found = summarise(
+            ClusterView(leads | {f"{name}:1": node(name, "follower", 5, "n1", **joint) for name in names})
+        )
         return found["leader"].confirmed
 
     assert not confirmed("n4", "n5")
     assert not confirmed("n2", "n3")
     assert confirmed("n2", "n4")
-    body = summarise({"n1:1": node("n1", "leader", 5, "n1", **joint)})
+    body = summarise(ClusterView({"n1:1": node("n1", "leader", 5, "n1", **joint)}))
     assert body["members"]["joint"] is True
     assert list(member_lines(node("n1", "leader", 5, "n1", **joint))) == [
         "a membership change is in progress: from n1 n2 n3 to n1 n4 n5"
@@ -216,20 +196,22 @@ def test_during_a_membership_change_both_majorities_must_name_the_leader(node: M
 def test_the_role_shows_a_nodes_membership(node: MakeStatus) -> None:
     more = {"voters": ["n1", "n2"], "learners": ["n4"]}
     body = summarise(
-        {
-            "n1:1": node("n1", "leader", 5, "n1", **more),
-            "n2:1": node("n2", "follower", 5, "n1", **more),
-            "n3:1": node("n3", "follower", 4, ""),  # n3 was removed, and does not know it.
-            "n4:1": node("n4", "follower", 5, "n1", **more),
-            "n5:1": node("n5", "follower", 0, "", voters=[]),
-        }
+        ClusterView(
+            {
+                "n1:1": node("n1", "leader", 5, "n1", **more),
+                "n2:1": node("n2", "follower", 5, "n1", **more),
+                "n3:1": node("n3", "follower", 4, ""),  # n3 was removed, and does not know it.
+                "n4:1": node("n4", "follower", 5, "n1", **more),
+                "n5:1": node("n5", "follower", 0, "", voters=[]),
+            }
+        )
     )
     parts = {row["node"]: row["part"] for row in body["nodes"]}
     assert parts == {"n1": None, "n2": None, "n3": "no member", "n4": "learner", "n5": "waiting"}
     assert body["members"] == {"voters": ["n1", "n2"], "outgoing": [], "learners": ["n4"], "joint": False}
     assert list(member_lines(node("n1", "leader", 5, "n1", **more))) == ["learners, which do not vote: n4"]
     # A node that is waiting to be added has not been removed.
-    assert summarise({"n5:1": node("n5", "follower", 0, "", voters=[])})["nodes"][0]["part"] == "waiting"
+    assert summarise(ClusterView({"n5:1": node("n5", "follower", 0, "", voters=[])}))["nodes"][0]["part"] == "waiting"
 
 
 def test_snapshot_transfers_and_members_that_were_not_asked_are_shown(trio: Cluster) -> None:
@@ -246,14 +228,14 @@ def test_snapshot_transfers_and_members_that_were_not_asked_are_shown(trio: Clus
     lines = result.stdout.splitlines()
     assert [line.split()[7] for line in lines[:4]] == ["SNAPSHOT", "1200", "1200", "1200"]
     assert lines[2].endswith("n4 is being sent a snapshot of 4,000,000 bytes: 25%")
-    assert lines[5] == "learners, which do not vote: n4"
-    assert f"n4 is a member, and its address {absent} is not among the endpoints" in result.stderr
+    assert lines[6] == "learners, which do not vote: n4"
+    assert lines[4].split()[:3] == [absent, "n4", "unreachable"]
     _, body = run_json("status", "--endpoints", trio.endpoints)
     assert body["nodes"][0]["snapshot_index"] == 1200
     assert body["nodes"][1]["peers"]["n4"]["snapshot"] == snapshot
-    # A node that was asked and did not answer is still listed.
-    away = f"{trio.endpoints},{absent}"
-    assert "not among the endpoints" not in run("status", "--endpoints", away).stderr
+    # A member that is among the endpoints has one row too.
+    _, body = run_json("status", "--endpoints", f"{absent},{trio.endpoints}")
+    assert [row["node"] for row in body["nodes"]] == ["n4", "n1", "n2", "n3"]
 
 
 @pytest.mark.parametrize("differs_from", [["n3"], None], ids=["names the member", "an earlier release"])
@@ -261,7 +243,7 @@ def test_a_node_whose_state_diverged_is_reported(node: MakeStatus, differs_from)
     digest = {"index": 3000, "digests": {"2": "01ab"}, "agreed_index": 2000, "differences": 0}
     quiet = node("n1", "leader", 7, "n1", state_digest=digest)
     loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2, "differs_from": differs_from})
-    rows = to_wire(summarise({"n1:1": quiet, "n2:1": loud}))["nodes"]
+    rows = to_wire(summarise(ClusterView({"n1:1": quiet, "n2:1": loud})))["nodes"]
     assert rows[0]["error"] is None
     assert "STATE_DIVERGED" in rows[1]["error"]
     assert rows[1]["state_digest"]["differences"] == 2
@@ -274,10 +256,10 @@ def outbox(**more: int) -> dict[str, int]:
 def test_retention_comes_from_the_node_that_has_applied_most(node: MakeStatus) -> None:
     behind = node("n1", "leader", 7, "n1", outbox=outbox(operations=1))
     ahead = node("n2", "follower", 7, "n1", outbox=outbox(operations=1234, forgotten=5), applied_index=9)
-    body = to_wire(summarise({"n1:1": behind, "n2:1": ahead}))
+    body = to_wire(summarise(ClusterView({"n1:1": behind, "n2:1": ahead})))
     assert body["outbox"]["operations"] == 1234
     assert body["nodes"][0]["outbox"]["operations"] == 1
-    assert summarise({"n1:1": NoEndpoint("connection refused")})["outbox"] is None
+    assert summarise(ClusterView({"n1:1": NoEndpoint("connection refused")}))["outbox"] is None
 
 
 @pytest.mark.parametrize(
@@ -292,7 +274,7 @@ def test_retention_is_shown_in_one_line(
     node: MakeStatus, retention: dict[str, int], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = outbox(operations=1234, forgotten=5, **retention)
-    show(Renderer(), {"n1:1": node("n1", "leader", 7, "n1", outbox=found)})
+    show(Renderer(), ClusterView({"n1:1": node("n1", "leader", 7, "n1", outbox=found)}))
     assert f"commands: 1,234 remembered, 5 forgotten; retention {said}" in capsys.readouterr().out.splitlines()
 
 
@@ -301,8 +283,8 @@ def test_differing_retention_settings_are_a_warning(node: MakeStatus) -> None:
         return node(name, "follower", 7, "n1", retention_wanted={"window_ns": window_ns, "ended_max": ended_max})
 
     alike = {"n1:1": wants("n1", 60_000_000_000, 5), "n2:1": wants("n2", 60_000_000_000, 5)}
-    assert list(warnings(alike)) == []
-    assert list(warnings({**alike, "n3:1": wants("n3", 0, 0)})) == [
+    assert list(warnings(ClusterView(alike))) == []
+    assert list(warnings(ClusterView({**alike, "n3:1": wants("n3", 0, 0)}))) == [
         "the nodes' [outbox] retention differs, and the leader's applies: "
         "n1, n2 1m or 5 finished commands; n3 unlimited"
     ]
@@ -314,8 +296,8 @@ def test_differing_timeouts_are_a_warning(node: MakeStatus) -> None:
         timing = {"heartbeat_ns": 100_000_000, "election_timeout_ns": election_timeout_ms * 1_000_000}
         return node(name, "follower", 7, "n1", timing=timing)
 
-    assert list(warnings({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 1000)})) == []
-    assert list(warnings({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 500)})) == [
+    assert list(warnings(ClusterView({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 1000)}))) == []
+    assert list(warnings(ClusterView({"n1:1": waits("n1", 1000), "n2:1": waits("n2", 500)}))) == [
         "the nodes' [raft] times differ, so the shortest election timeout applies to every leader: "
         "n1 1s with heartbeats of 100ms; n2 500ms with heartbeats of 100ms"
     ]
@@ -448,7 +430,7 @@ def test_status_warns_of_clock_skew_and_a_lowered_guarantee(trio):
     answers = {"n2": trio.call("status") | {"peers": {}}}
     answers["n2"]["clock"] = {"skew_s": {"n1": 40 * 86_400, "n2": 0, "n3": -9}, "skewed": ["n1", "n3"], "ahead_s": 7200}
     answers["n2"]["resources"]["ledger"] |= {"guarantee": "keyed", "guarantee_reason": "appendonly is off"}
-    assert list(warnings({"n2": GetStatus().parse_reply(answers["n2"])})) == [
+    assert list(warnings(ClusterView({"n2": GetStatus().parse_reply(answers["n2"])}))) == [
         "clock skew: n1 is 40.0 days ahead of the majority; check its time synchronisation",
         "clock skew: n3 is 9.0 s behind the majority; check its time synchronisation",
         "the guarantee of resource ledger is keyed: appendonly is off",

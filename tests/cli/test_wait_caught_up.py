@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost.api.members import Member
+from fencepost.api.status import HistoryStatus
 from fencepost.cli.commands.health.wait import CaughtUp
 
 
@@ -19,10 +20,10 @@ class Nodes:
 
     async def ask(self, request):
         member = Member("n2", "voter", False, "", True, self.match, 0, self.now - self.heard_at)
-        return SimpleNamespace(commit_index=self.commit, members=[member])
+        return SimpleNamespace(commit_index=self.commit, members=[member], history=HistoryStatus())
 
-    async def ask_all(self, request, **_):
-        return {"address": SimpleNamespace(node_id="n2", applied_index=self.applied)}
+    async def look(self):
+        return SimpleNamespace(statuses=[SimpleNamespace(node_id="n2", applied_index=self.applied)])
 
 
 @pytest.mark.parametrize(
@@ -38,6 +39,6 @@ class Nodes:
 async def test_a_node_is_caught_up_only_if_it_answers_and_reaches_a_recent_commit_index(later, holds):
     nodes = Nodes()
     probe = CaughtUp("n2", lambda: nodes.now)
-    assert not (await probe(nodes))[0]
+    assert not (await probe(nodes, nodes.look))[0]
     nodes = Nodes(**{"now": 1, "heard_at": 1, **later})
-    assert (await probe(nodes))[0] is holds
+    assert (await probe(nodes, nodes.look))[0] is holds

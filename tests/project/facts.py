@@ -56,7 +56,8 @@ KINDS: dict[str, tuple[str, str]] = {
     "Status": (
         "`status`",
         "`feature_level`, `supported_level`, "
-        "`leader` (null, or node, term, confirmed, agree, voters), `nodes`, "
+        "`leader` (null, or node, term, confirmed, agree, voters), `nodes` (one for each member and each other "
+        "endpoint: endpoint, node, reachable, member, left_over, heard_by, version, data_bytes and more), "
         "`machine` (null, or version, supported, newest, held_back_by, needs_cluster_upgrade), "
         "`members` (voters, outgoing, learners, "
         "joint), `last_election`, `outbox` (null, or operations, forgotten, retention_ns, retention_count, "
@@ -135,8 +136,8 @@ KINDS: dict[str, tuple[str, str]] = {
     "Wait": ("`wait`", "`for`, `found`"),
     "Check": (
         "`check live`, `ready`, `lag`, `fences`, `quorum-critical`",
-        "`check`, `ok`, `items`: name, ok, found, and what it was judged by (`lag`: behind, part; `fences`: guarantee, "
-        "token, leader_token; `quorum-critical`: left)",
+        "`check`, `ok`, `items`: name, ok, found, and what it was judged by (`live`: node, left_over, warning; `lag`: "
+        "behind, part; `fences`: guarantee, token, leader_token; `quorum-critical`: left)",
     ),
     "ClusterEvent": (
         "`cluster events --follow`",
@@ -146,8 +147,8 @@ KINDS: dict[str, tuple[str, str]] = {
     "ClusterEventList": ("`cluster events`", "`items`"),
     "MemberList": (
         "`member list`",
-        "`items`: node, part, leader, address, connected, match_index, behind, last_contact_s; `configuration`, "
-        "`configuration_index`, `committed`, `read`: consistency, applied_index, age_s",
+        "`items`: node, part, leader, address, connected, match_index, behind, last_contact_s, silent_s; "
+        "`configuration`, `configuration_index`, `committed`, `read`: consistency, applied_index, age_s",
     ),
     "MemberChange": (
         "`member add`, `promote`, `remove`",

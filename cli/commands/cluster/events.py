@@ -10,11 +10,15 @@ import click
 
 from ....api.cluster import Activation, Election, Events, GetEvents, NodeEvent
 from ....api.method import to_wire
+from ....api.status import Status
 from ....base.errors import FencepostError
+from ....transport.client.api import Client
 from ...app import Session, subcommand
 from ...output import token_text
-from ..health.cluster_view import STATUS_TIMEOUT_S, reached, require_answer
+from ..health.cluster_view import ClusterView, NodeView
+from ..health.leadership import require_answer
 from ..health.status_notes import stages_text
+from ..health.survey import STATUS_TIMEOUT_S, survey
 from ..parameters import interval_option
 
 Row = dict[str, Any]
@@ -33,24 +37,41 @@ _COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detai
 @interval_option("500ms")
 async def events(session: Session, follow: bool, last: int, interval: int) -> None:
     render = session.render
+    limit_s = session.settings.timeout_s(STATUS_TIMEOUT_S)
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
-        answers = await client.ask_all(GetEvents(), discover=True)
-        found = merged(answers)
-        require_answer(answers)
+        require_answer(view := await survey(client, session.settings, limit_s))
+        found = merged(answers := await _events_in(view, client))
         rows = list(found.values())[-last:] if last else []
         if not follow:
-            for endpoint, answer in answers.items():
+            for node, answer in answers.items():
                 if isinstance(answer, FencepostError):
-                    render.warning(f"{endpoint} does not answer; its events are missing")
+                    render.warning(f"{node} does not answer; its events are missing")
             render.show("ClusterEventList", {"items": rows}, _COLUMNS, rows="items")
             return
         seen = set(found)
         render.follow("ClusterEvent", rows, _COLUMNS)
         while not render.closed:
             await asyncio.sleep(interval / 1e9)
-            found = merged(await client.ask_all(GetEvents(), discover=True))
+            found = merged(await _events_in(await survey(client, session.settings, limit_s), client))
             render.follow("ClusterEvent", [row for key, row in found.items() if key not in seen], _COLUMNS)
             seen |= set(found)
+
+
+async def _events_in(view: ClusterView, client: Client) -> dict[str, Events | FencepostError]:
+    """By node. A removed node that still runs has events of this cluster too."""
+
+    async def ask(node: NodeView) -> Events | FencepostError:
+        try:
+            return (
+                await client.ask(GetEvents(), endpoint=node.address) if isinstance(node.answer, Status) else node.answer
+            )
+        except FencepostError as error:
+            return error
+
+    nodes = [
+        each for each in view.nodes if not each.left_over or (each.status and each.status.cluster_id == view.cluster_id)
+    ]
+    return dict(zip((each.label for each in nodes), await asyncio.gather(*map(ask, nodes)), strict=True))
 
 
 def merged(answers: Mapping[str, Events | FencepostError]) -> dict[tuple[Any, ...], Row]:
@@ -59,7 +80,7 @@ def merged(answers: Mapping[str, Events | FencepostError]) -> dict[tuple[Any, ..
     An event from the log appears once, although every node reports it. An election may be recorded again as it
     completes more stages, and then only the newest record is kept.
     """
-    replies = reached(answers)
+    replies = [each for each in answers.values() if isinstance(each, Events)]
     recorded = sorted((each for reply in replies for each in reply.elections), key=lambda each: each.index)
     rows: dict[tuple[Any, ...], Row] = {}
     for token, election in {token_text(each.token): each for each in recorded}.items():

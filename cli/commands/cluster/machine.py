@@ -24,6 +24,7 @@ from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
 from ....transport.client.api import Client
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
+from .member import refusal_text, refused_members
 from .upgrade import ask_upgraded_leader
 
 MIGRATION_WAIT_S = 30.0
@@ -48,6 +49,8 @@ def status(session: Session) -> None:
         return session.render.show_text("MachineStatus", to_wire(body), ())
     columns = ("node", "connected", "version", "build", "sqlite")
     lines = ["", *_program_lines(body), *_comparison_lines(session, body), *_finding_lines(body.findings)]
+    if not all(each.connected for each in body.members):
+        lines += map(refusal_text, refused_members(session))
     return session.render.show("MachineStatus", body, columns, rows="members", footer=[*lines, *_remedies(body)])
 
 

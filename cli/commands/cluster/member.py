@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 
 import click
+from msgspec import UNSET
 
 from ....api.cluster import TransferLeader
 from ....api.members import (
@@ -20,6 +21,7 @@ from ....api.members import (
     RemoveMember,
 )
 from ....api.method import R, Request, to_wire
+from ....api.status import GetStatus
 from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ....base.settings import parse_address, parse_name
 from ....raft.reports import Consistency
@@ -28,11 +30,13 @@ from ....transport.client.api import Client
 from ...app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option
 from ...output import Column, Columns, NotPromoted
 from ..completers import learner_names, member_names
+from ..health.survey import GLANCE_S, STATUS_TIMEOUT_S, survey
 
 CHANGE_TIMEOUT_S = 60.0
 """The default --timeout of a change, long enough for a new node to catch up."""
 SILENT_S = 5.0
 """A member that has not answered the leader for more than this many seconds counts as down."""
+NOT_IN_THIS_TERM = "not in this term"
 
 _CHANGE_COLUMNS = (
     "node",
@@ -56,10 +60,13 @@ _CHANGE_COLUMNS = (
     help="List the members and their progress, as the leader sees it. BEHIND is the lag in entries, and LAST HEARD "
     "the age of the member's last answer.",
 )
-@click.option("--stale", is_flag=True, help="Accept any node's view, however old. Works without a leader.")
+@click.option(
+    "--stale", is_flag=True, help="Accept the newest view that a node has, however old. Works without a leader."
+)
 def list_members(session: Session, stale: bool) -> None:
-    body = session.ask(ListMembers(consistency=Consistency.STALE), leader=False) if stale else session.run(members_of)
-    footer = _state_of(body)
+    body = _newest_list(session) if stale else session.run(members_of)
+    refused = [] if stale else refused_among(session, body.members)
+    footer, in_table = [*_state_of(body), *map(refusal_text, refused)], session.render.format == "table"
     if stale:
         age = body.read.age_s if body.read else None
         footer.append("not confirmed; " + ("of unknown age" if age is None else f"at most {age:.1f} s old"))
@@ -70,11 +77,20 @@ def list_members(session: Session, stale: bool) -> None:
         "address",
         "connected",
         "match=match_index",
-        "behind",
-        Column("last heard", _last_heard),
+        Column("behind", lambda row: "?" if in_table and not is_lag_known(row, refused) else row.behind),
+        # Without a lag there is no contact to report: the member is the leader itself, or a follower answered.
+        Column("last heard", lambda row: None if row.behind is None else last_heard(row)),
     ]
     document = {"items": body.members} | {key: value for key, value in to_wire(body).items() if key != "members"}
     session.render.show("MemberList", document, columns, rows="items", footer=footer)
+
+
+def _newest_list(session: Session) -> MemberList:
+    """The first node to answer could be a wiped or a removed one, with a membership that is long out of date."""
+    view = session.run(lambda client: survey(client, session.settings, GLANCE_S, probing=True))
+    address = next((at for at, each in view.answers.items() if each is view.newest), None)
+    request = ListMembers(consistency=Consistency.STALE)
+    return session.run(lambda client: client.ask(request, endpoint=address, leader=False))
 
 
 async def members_of(client: Client) -> MemberList:
@@ -87,10 +103,37 @@ async def members_of(client: Client) -> MemberList:
         raise
 
 
-def _last_heard(row: Member) -> str | None:
-    if row.behind is None:
-        return None  # There is no contact to report: the member is the leader itself, or a follower answered.
-    return "never" if row.last_contact_s is None else f"{row.last_contact_s:.1f} s ago"
+def last_heard(row: Member) -> str:
+    """When the leader last heard from another member."""
+    if row.last_contact_s is not None:
+        return f"{row.last_contact_s:.1f} s ago"
+    if row.silent_s is UNSET:  # A leader of an earlier release knows nothing of the time before its election.
+        return NOT_IN_THIS_TERM
+    return "never" if row.silent_s is None else f"over {int(row.silent_s)} s ago"
+
+
+def is_lag_known(row: Member, refused: Sequence[str]) -> bool:
+    """A new leader assumes that a member has no entries until it answers, and that a wiped one has what it had."""
+    return row.node not in refused and (row.behind is None or row.last_contact_s is not None or row.silent_s is None)
+
+
+def refusal_text(node: str) -> str:
+    return (
+        f"the leader refuses {node}, whose data was wiped or has another history; a restart does not help:  "
+        "fencepost explain HISTORY_CONFLICT"
+    )
+
+
+def refused_members(session: Session) -> list[str]:
+    """The members that seem to be down only because the leader refuses them."""
+    try:
+        return list(session.run(lambda client: client.ask(GetStatus(), timeout_s=STATUS_TIMEOUT_S)).history.conflicts)
+    except FencepostError:  # They only explain a result that the command already has.
+        return []
+
+
+def refused_among(session: Session, members: Sequence[Member]) -> list[str]:
+    return [] if all(map(is_responsive, members)) else refused_members(session)
 
 
 def _state_of(body: MemberList) -> list[str]:

@@ -11,8 +11,9 @@ from ....api.method import R, Request, to_wire
 from ....api.status import GetStatus, Status
 from ....base.errors import NotFound
 from ....base.levels import CLUSTER_ENTRIES_LEVEL
-from ....raft.core.level import FIRST_VERSIONS, LevelTooLow
+from ....raft.core.level import FIRST_VERSIONS, LevelTooLow, UpgradeRefused
 from ...app import Session, at_terminal, confirm, subcommand
+from .member import refusal_text, refused_members
 
 
 @subcommand(
@@ -24,7 +25,11 @@ from ...app import Session, at_terminal, confirm, subcommand
 @click.option("--dry-run", is_flag=True, help="Check the members and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation at a terminal.")
 def upgrade(session: Session, dry_run: bool, yes: bool) -> None:
-    body = ask_upgraded_leader(session, UpgradeCluster(dry_run=True))
+    try:
+        body = ask_upgraded_leader(session, UpgradeCluster(dry_run=True))
+    except UpgradeRefused as error:
+        error.tried = (*error.tried, *map(refusal_text, refused_members(session)))
+        raise
     before, level = body.previous_level, body.feature_level
     if before == level:
         line = f"the feature level is already {level}"

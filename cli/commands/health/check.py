@@ -11,22 +11,31 @@ import click
 from ....api.members import Member
 from ....api.remedies import with_direct_remedies
 from ....api.resources import GetFences
-from ....api.status import GetStatus, Status
-from ....base.errors import CheckFailed, FencepostError, NotFound
+from ....api.status import Status
+from ....base.errors import CheckFailed, NotFound
 from ....outbox.health.nodes import LAG_ENTRIES_MAX
 from ....outbox.status import HealthState
 from ....transport.client.api import Client
 from ...app import Session, subcommand
-from ...output import token_text
-from ..cluster.member import SILENT_S, is_responsive, members_of
+from ...output import Column, token_text
+from ..cluster.member import (
+    NOT_IN_THIS_TERM,
+    SILENT_S,
+    is_lag_known,
+    is_responsive,
+    last_heard,
+    members_of,
+    refusal_text,
+    refused_among,
+)
 from ..completers import member_names, resource_names
 from . import health_notes
-from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses, without_guesses
+from .cluster_view import NodeView
+from .leadership import require_answer, require_leader
+from .survey import view_of
 
 STARTING_S = 3.0
 _POLL_S = 0.1
-
-_COLUMNS = ("what=name", "ok", "found")
 
 Row = dict[str, Any]
 
@@ -39,9 +48,11 @@ def _show(
     session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str, *footer: str, **more: Any
 ) -> None:
     """Print the results of the checks. If any check failed, raise CheckFailed with the names of the failed checks."""
-    bad = [row["name"] for row in rows if not row["ok"]]
+    bad = [row.get("node") or row["name"] for row in rows if not row["ok"]]
     body = {"check": check, "ok": not bad, "items": list(rows), **more}
-    session.render.show("Check", body, _COLUMNS, rows="items", footer=footer)
+    in_table = session.render.format == "table"
+    passed = Column("ok", lambda row: "warning" if in_table and row["ok"] and row.get("warning") else row["ok"])
+    session.render.show("Check", body, ("what=name", passed, "found"), rows="items", footer=footer)
     if bad:
         raise CheckFailed(f"{failed}: {', '.join(bad)}", next_step=next_step)
 
@@ -51,20 +62,29 @@ def _show(
 
 @subcommand(
     examples=("fencepost check live", "fencepost check live -o json"),
-    short_help="Whether every endpoint answers.",
-    help="Check that every endpoint answers. A node without a quorum still passes, because restarting it would not "
-    "help. Exit code 8 if one does not answer, 3 if none does.",
+    short_help="Whether every member answers.",
+    help="Check that every member answers. With a single endpoint, only that node is checked, as a liveness probe "
+    "needs. A node without a quorum still passes, because restarting it would not help. An endpoint that belongs to no "
+    "member is marked as left over, and passes. So does a member that is not among the endpoints and cannot be reached "
+    "from here, while the others are in contact with it. Exit code 8 if one does not answer, 3 if none does.",
 )
 def live(session: Session) -> None:
-    answers = session.run(lambda client: client.ask_all(GetStatus()), timeout_s=STATUS_TIMEOUT_S)
-    require_answer(answers)
-    rows = []
-    for endpoint, answer in without_guesses(answers, session.settings).items():
-        if isinstance(answer, FencepostError):
-            rows.append(_row(endpoint, False, answer.message.removeprefix(f"{endpoint} ")))
-        else:
-            rows.append(_row(endpoint, True, f"{answer.node_id}, {answer.role} in term {answer.term}"))
-    _show(session, "live", rows, "no answer from", "fencepost status")
+    view = view_of(session, probing=True)
+    require_answer(view)
+    alone = len(session.settings.endpoints) == 1
+    rows = [_live_row(each) for each in view.nodes if each.listed or not alone]
+    others = [each.node for each in view.nodes if alone and not each.listed]
+    footer = [f"not checked, because there is only one endpoint: {' '.join(others)}"] if others else []
+    _show(session, "live", rows, "no answer from", "fencepost status", *footer)
+
+
+def _live_row(node: NodeView) -> Row:
+    status = node.status
+    state = f"{status.role} in term {status.term}" if status else node.failure
+    found = "; ".join(filter(None, (f"{node.node}, {state}" if node.node else state, node.remark or node.part)))
+    warning = node.left_over or node.part == "excluded" or bool(node.heard_by)
+    more = {"node": node.node or None, "left_over": node.left_over, "warning": warning}
+    return _row(node.address or node.node, node.is_up or node.left_over, found, **more)
 
 
 @subcommand(
@@ -74,8 +94,8 @@ def live(session: Session) -> None:
     "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
 )
 def ready(session: Session) -> None:
-    answers = without_guesses(session.run(statuses, timeout_s=STATUS_TIMEOUT_S), session.settings)
-    checks = require_leader(answers).readiness(answers)
+    view = view_of(session)
+    checks = require_leader(view).readiness(view)
     rows = [
         _row(name.replace(".", " ", 1), check.ok, check.detail)
         for name, check in sorted(checks.items())
@@ -104,7 +124,7 @@ def health(session: Session, names: Sequence[str], allow: Sequence[str], strict:
         waiting = each.open_decisions if strict else []
         ok = each.state in (HealthState.OK, *allow) and not waiting
         found = waiting if waiting and not each.cause else [each.summary(session.render), *waiting]
-        rows.append(_row(f"{each.subject} {each.name}", ok, "; ".join(found), health=each.health))
+        rows.append(_row(f"{each.subject} {each.name}", ok, "; ".join(found), health=each.health, warning=each.warns))
     footer = health_notes.finding_lines(readings, remedies=True)
     findings = [finding for each in readings for finding in each.findings]
     _show(session, "health", rows, "not healthy", "fencepost status", *footer, findings=findings)
@@ -145,19 +165,25 @@ def _is_starting(status: Status) -> bool:
 )
 def lag(session: Session, entries: int) -> None:
     members = session.run(members_of).members
+    refused = refused_among(session, members)
     rows = []
     for member in members:
         behind = 0 if member.leader else member.behind or 0
         ok = is_responsive(member) and behind <= entries
-        found = f"{_last_contact(member)}; lacks {behind} entries"
+        found = (
+            f"{_last_contact(member)}; lacks {behind} entries"
+            if is_lag_known(member, refused)
+            else _last_contact(member)
+        )
         rows.append(_row(member.node, ok, found, behind=behind, part=member.part))
-    _show(session, "lag", rows, "lagging or unresponsive", "fencepost member list")
+    _show(session, "lag", rows, "lagging or unresponsive", "fencepost member list", *map(refusal_text, refused))
 
 
 def _last_contact(member: Member) -> str:
     if member.leader:
         return "leads"
-    return "never heard from" if member.last_contact_s is None else f"heard {member.last_contact_s:.1f} s ago"
+    heard = last_heard(member)
+    return {"never": "never heard from", NOT_IN_THIS_TERM: "not heard in this term"}.get(heard, f"heard {heard}")
 
 
 @subcommand(
@@ -186,7 +212,10 @@ def quorum_critical(session: Session, node: str) -> None:
         rows.append(
             _row("leader", True, f"{node} leads: fencepost cluster transfer-leader first avoids an election timeout")
         )
-    _show(session, "quorum-critical", rows, f"without {node} there is no majority of", "fencepost member list")
+    silent = [name for name, member in members.items() if not is_responsive(member)]
+    footer = [f"not counted, because they do not answer the leader: {' '.join(silent)}"] if silent else []
+    footer += map(refusal_text, refused_among(session, body.members))
+    _show(session, "quorum-critical", rows, f"without {node} there is no majority of", "fencepost member list", *footer)
 
 
 # -- the fences -------------------------------------------------------------------------------------

@@ -1,191 +1,217 @@
-"""Combines the statuses of all nodes, to tell who leads, whether a majority agrees, and who is a member."""
+"""The cluster as its membership defines it: each member with its answer, and the endpoints that are left over.
+
+Endpoints are only a way in. They go out of date when a member is replaced, and may be tunnels or load balancers. So
+every command that lists nodes, and all advice, starts from a :class:`ClusterView`. :mod:`.survey` gathers its answers.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 
-from msgspec import Struct
+from msgspec import UNSET
 
-from ....api.findings import best_informed, of_one_history
-from ....api.method import R
-from ....api.status import Check, GetStatus, Status, resource_check
-from ....base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
-from ....transport.client.api import Client
-from ....transport.client.settings import ClientSettings
+from ....api.findings import findings_of_all, of_one_history
+from ....api.status import Status
+from ....base.errors import FencepostError, NoEndpoint
+from ....outbox.status import Finding
 
-STATUS_TIMEOUT_S = 2.0
-"""The time limit for asking all nodes for their status, so that a frozen node does not use up ``--timeout``."""
-
-Answers = Mapping[str, Status | FencepostError]
+Answer = Status | FencepostError
 
 
-class LeaderView(Struct):
-    """The leader according to the nodes' statuses.
-
-    ``agree`` out of ``voters`` nodes report this leader. ``gone`` is true if the leader is unreachable or a higher term
-    has begun.
-    """
+@dataclass(frozen=True)
+class NodeView:
+    """A member, an endpoint, or both. ``node`` and ``address`` are empty if they are unknown."""
 
     node: str
-    term: int
-    confirmed: bool
-    agree: int
-    voters: int
-    address: str | None
-    gone: bool
+    address: str
+    answer: Answer
+    listed: bool
+    """Whether the address is one of the endpoints."""
+    member: bool = False
+    part: str = ""
+    """The word to show instead of the Raft role, such as "learner". Empty for a voter that takes part."""
+    left_over: bool = False
+    """Whether the endpoint is known to belong to no member."""
+    heard_by: str = ""
+    """A node that is in contact with this member, although this client cannot reach it."""
+    remark: str = ""
 
-    def __str__(self) -> str:
-        return f"{self.node} in term {self.term}, {'confirmed' if self.confirmed else 'unconfirmed'}"
+    @property
+    def status(self) -> Status | None:
+        return self.answer if isinstance(self.answer, Status) else None
 
-    def readiness(self, answers: Answers) -> dict[str, Check]:
-        """The readiness checks that the leader reports.
+    @property
+    def is_up(self) -> bool:
+        return bool(self.status or self.heard_by)
 
-        The check named ``leader`` is replaced: it passes only if the nodes' statuses confirm this leader.
-        """
-        own = next((each for each in reached(answers) if each.node_id == self.node), None)
-        checks = {} if own is None else own.readiness or _checks_of_old_node(own)
-        return {**checks, "leader": Check(self.confirmed, str(self))}
+    @property
+    def failure(self) -> str:
+        """Why there is no status, without the address. Empty if there is one."""
+        if isinstance(self.answer, Status):
+            return ""
+        message = self.answer.message.removeprefix(f"{self.address} ").removeprefix("could not be reached: ")
+        return message.replace("no endpoint answered status", "no answer")
+
+    @property
+    def label(self) -> str:
+        return f"{self.node} ({self.address})" if self.node and self.address else self.node or self.address
 
 
-def _checks_of_old_node(status: Status) -> dict[str, Check]:
-    """Derive the readiness checks from the status, for a node older than 0.3.0, which does not send them."""
-    return {
-        f"resource.{name}": resource_check(
-            each.activation, each.last_error, required=each.required, leads=not each.reloading
+class ClusterView:
+    """``answers`` are by address. ``endpoints`` are those that the user gave, by default all.
+
+    ``usual`` has the client address that ``cluster init`` would have given each member. It serves only to recognise the
+    endpoint of a member whose address no node knows. With ``guessed``, the endpoints are the default ones, and those
+    that are silent and left over are not shown.
+    """
+
+    def __init__(
+        self,
+        answers: Mapping[str, Answer],
+        endpoints: Collection[str] | None = None,
+        *,
+        usual: Mapping[str, str] | None = None,
+        guessed: bool = False,
+    ) -> None:
+        self.answers = answers
+        self._listed = {at: answers[at] for at in (answers if endpoints is None else endpoints) if at in answers}
+        found = [each for each in answers.values() if isinstance(each, Status)]
+        clusters = [each.cluster_id for each in self._listed.values() if isinstance(each, Status)]
+        self.cluster_id = max(clusters, key=clusters.count, default="")
+        """The cluster to which most endpoints lead. A tie goes to the first."""
+        ours = [each for each in found if each.cluster_id == self.cluster_id]
+        self.newest = _newest(ours)
+        """The status with the newest membership. None if no node has answered."""
+        self.members = members_in(self.newest) if self.newest else []
+        self.statuses = [each for each in ours if each is self.newest or not self._was_removed(each)]
+        """The statuses that say something about the cluster: not those of removed nodes, or of another cluster."""
+        self._answering = {each.node_id for each in self.statuses}
+        self._addresses = _client_addresses([self.newest, *ours] if self.newest else [], self.members)
+        # The user reaches some member at another address than the members know, as through a tunnel.
+        self._has_aliases = any(
+            isinstance(each, Status) and _plain(self._addresses.get(each.node_id, at)) != _plain(at)
+            for at, each in self._listed.items()
         )
-        for name, each in status.resources.items()
-    }
+        self._owners = {_plain(at): node for node, at in {**(usual or {}), **self._addresses}.items()}
+        self.nodes = [
+            each for each in self._nodes() if not (guessed and each.left_over and isinstance(each.answer, NoEndpoint))
+        ]
+        """The endpoints in their order, followed by the other members."""
 
+    def unasked(self) -> list[str]:
+        """The addresses of the members that have not answered, and have not been asked there."""
+        return [at for node, at in self._addresses.items() if node not in self._answering and at not in self.answers]
 
-async def statuses(client: Client, timeout_s: float | None = None) -> Answers:
-    """The status or error of each endpoint, by address, followed by the statuses of other members that answer."""
-    return await client.ask_all(GetStatus(), timeout_s=timeout_s, discover=True)
+    def of_member(self, node: str) -> NodeView | None:
+        """If several endpoints lead to the member, one that answers."""
+        own = [each for each in self.nodes if each.member and each.node == node]
+        return max(own, key=lambda each: each.is_up, default=None)
 
+    def findings(self) -> list[Finding]:
+        if not self.statuses:
+            return []
+        shown = [each.status for each in self.nodes if each.status]
+        mixed = [each for each in findings_of_all(shown) if each.cause == "cluster"]
+        return [*mixed, *findings_of_all(self.statuses)]
 
-def without_guesses(answers: Answers, settings: ClientSettings) -> Answers:
-    """The default endpoints are only guesses. If every member has answered, leave out those that have not."""
-    nodes = reached(answers)
-    members = {member for each in nodes for member in members_in(each)}
-    if "endpoints" in settings.sources or not members or not members <= {each.node_id for each in nodes}:
-        return answers
-    return {endpoint: each for endpoint, each in answers.items() if isinstance(each, Status) or _refusal(each)}
+    def _was_removed(self, status: Status) -> bool:
+        """A node of another history is no member either, but it may be the one that has the data."""
+        newest = self.newest
+        # A leader that removes itself goes on leading until that has committed.
+        if newest is None or (status is newest and status.role == "leader"):
+            return False
+        if not members_in(status) or status.node_id in self.members:
+            return False
+        origins = {status.history.origin, newest.history.origin} - {""}
+        return status.incarnation == newest.incarnation and len(origins) <= 1
 
+    def _nodes(self) -> Iterator[NodeView]:
+        failed = [at for at, each in self._listed.items() if isinstance(each, FencepostError)]
+        owners = {at: self._owners.get(_plain(at), "") for at in failed}
+        # A silent endpoint could be that of any member which has not been found, unless its address is known to differ.
+        lost = [node for node in self.members if node not in self._answering and node not in owners.values()]
+        possible = [node for node in lost if self._has_aliases or node not in self._addresses]
+        shown = set()
+        for at, answer in self._listed.items():
+            if isinstance(answer, Status):
+                each = self._answered(at, answer, listed=True)
+            elif owners[at] in self.members:
+                each = NodeView(owners[at], at, answer, True, member=True)
+            elif possible or not self.members:
+                each = NodeView("", at, answer, True, remark=f"it may be {' or '.join(possible)}" if possible else "")
+            else:
+                each = NodeView("", at, answer, True, left_over=True, remark="left over: no member has this address")
+            if each.member and (each.status or each.node not in self._answering):
+                shown.add(each.node)
+            yield each
+        yield from (self._unlisted(node) for node in sorted({*self.members} - shown))
 
-def reached(answers: Mapping[str, R | FencepostError]) -> list[R]:
-    return [answer for answer in answers.values() if not isinstance(answer, FencepostError)]
+    def _answered(self, address: str, status: Status, *, listed: bool) -> NodeView:
+        assert self.newest is not None
+        node, part, remark, left_over = status.node_id, "no member", "", False
+        member = status.cluster_id == self.cluster_id and node in self.members
+        if status.cluster_id != self.cluster_id:
+            left_over, remark = True, f"left over: it belongs to the cluster {status.cluster_id}"
+        elif self._was_removed(status):
+            left_over, remark = True, "left over: it is no longer a member, so stop its process"
+        elif status.history.excluded:
+            part = "excluded"
+        elif not members_in(status):
+            part = "waiting"
+        elif member or status.role == "leader":
+            part = "learner" if node in self.newest.learners else ""
+        return NodeView(node, address, status, listed, member, part, left_over, remark=remark)
+
+    def _unlisted(self, node: str) -> NodeView:
+        for at, answer in self.answers.items():
+            if isinstance(answer, Status) and (answer.cluster_id, answer.node_id) == (self.cluster_id, node):
+                return self._answered(at, answer, listed=False)
+        address = self._addresses.get(node, "")
+        error = self.answers.get(address) or NoEndpoint("not asked" if address else "no node knows its client address")
+        if isinstance(error, Status):
+            error = NoEndpoint(f"{error.node_id} of the cluster {error.cluster_id} answers at its address")
+        witness = self._witness(node)
+        remark = f"{witness} has just heard from it" if witness else ""
+        return NodeView(node, address, error, False, member=True, heard_by=witness, remark=remark)
+
+    def _witness(self, node: str) -> str:
+        """The connection to a frozen node stays open for a while. So a leader's word counts, which expects answers."""
+        assert self.newest is not None
+        for each in [self.newest] if self.newest.role == "leader" else of_one_history(self.statuses):
+            if (peer := each.peers.get(node)) and peer.connected:
+                age_s = peer.last_contact_s
+                if age_s is UNSET or (age_s is not None and age_s * 1e9 < each.timing.election_timeout_ns):
+                    return each.node_id
+        return ""
 
 
 def members_in(status: Status) -> list[str]:
     return list(dict.fromkeys([*status.voters, *status.outgoing, *status.learners]))
 
 
-def part_of(status: Status, newest: Status) -> str:
-    """The word to show instead of the Raft role for a non-voter, such as "learner". Empty for a voter."""
-    if not members_in(status):
-        return "waiting"
-    if not members_in(newest) or status.role == "leader":
-        return ""
-    if status.node_id in newest.learners:
-        return "learner"
-    return "" if status.node_id in members_in(newest) else "no member"
-
-
-def leader_of(answers: Answers) -> LeaderView | None:
-    """The most recent leader that any node names, or None."""
-    nodes = of_one_history(reached(answers))
-    claims = [each for each in nodes if each.leader]
-    if not claims:
-        return None
-    newest = max(claims, key=lambda each: (each.term, each.role == "leader"))
-    term, node, address = newest.term, newest.leader, newest.leader_client_address
-    agree = {each.node_id for each in nodes if (each.term, each.leader) == (term, node)}
-    superseded = any(each.term > term for each in nodes)
-    own = [each for each in nodes if (each.node_id, each.role, each.term) == (node, "leader", term)]
-    # The leader is confirmed if a majority reports it as leader, or if it reports that it holds the leader's lease.
-    named = all(len(agree & set(part)) > len(part) // 2 for part in (newest.voters, newest.outgoing) if part)
-    confirmed = bool(own) and not superseded and (named or any(each.confirmed for each in own))
-    gone = not own and (superseded or isinstance(answers.get(address), FencepostError))
-    return LeaderView(node, term, confirmed, len(agree & set(newest.voters)), len(newest.voters), address or None, gone)
-
-
-def failure_text(endpoint: str, error: FencepostError) -> str:
-    """The error's message without the endpoint's address."""
-    message = error.message.removeprefix(f"{endpoint} ").removeprefix("could not be reached: ")
-    return message.replace("no endpoint answered status", "no answer")
-
-
-def _refusal(answer: object) -> FencepostError | None:
-    """Return ``answer`` if it is an error from a running node: too many connections, or rejected credentials."""
-    if isinstance(answer, Busy) or (isinstance(answer, FencepostError) and answer.exit_code == TlsFailed.exit_code):
-        return answer
-    return None
-
-
-def require_answer(answers: Mapping[str, object]) -> None:
-    """Raise if no node gave a proper answer.
-
-    The error is a node's refusal if there is one, and otherwise NoEndpoint.
-    """
-    if not reached(answers):
-        raise next(filter(None, map(_refusal, answers.values())), None) or NoEndpoint(
-            "no node could be reached; nothing was sent",
-            tried=_tried(answers),
-            next_step="check --endpoints, and that the nodes run",
-        )
-
-
-def require_leader(answers: Answers) -> LeaderView:
-    """Return the leader according to the answers. Raises NoEndpoint or NoLeader."""
-    require_answer(answers)
-    leader = leader_of(answers)
-    if leader and (refusal := _refusal(answers.get(leader.address or ""))):
-        raise refusal
-    if leader is None or leader.gone:
-        raise NoLeader(
-            "no leader, and nothing can be committed until there is one",
-            tried=_tried(answers),
-            next_step=_way_to_a_leader(reached(answers)),
-        )
-    return leader
-
-
-def _way_to_a_leader(nodes: Sequence[Status]) -> str:
-    """The advice depends on what keeps each voter from voting. Starting an excluded node again does not help."""
-    newest = best_informed(nodes)
-    able = {each.node_id for each in nodes if not each.history.excluded}
-    barred = {each.node_id for each in nodes} - able
-    # During a change of members, both the old and the new voters need a majority.
-    parts = [set(part) for part in (newest.voters, newest.outgoing) if part]
-    if not parts:
-        return "the nodes that answer are not members; start the voters, or name them with --endpoints"
-    short = [part for part in parts if len(part & able) <= len(part) // 2]
-    if not short:
-        if any(able & each.history.conflicts.keys() for each in nodes if each.node_id in able):
-            return "the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"
-        return "a majority of the voters is up; if no election succeeds, check their disks and the network between them"
-    voters = set().union(*short)
-    excluded, down = ", ".join(sorted(voters & barred)), ", ".join(sorted(voters - able - barred))
-    if not excluded:
-        return f"a majority of the voters must be up; start those that are down: {down}"
-    if all(len(part - barred) > len(part) // 2 for part in short):
-        return f"excluded voters ({excluded}) do not count towards a majority; start those that are down: {down}"
-    also = f", even with those that are down ({down})" if down else ""
-    return (
-        f"excluded voters ({excluded}) leave no majority{also}; restart them on the data directories that they had; "
-        "if those are gone, stop all nodes, and run on each that has kept its data:  "
-        "fencepost cluster recover --unsafe --data-dir DIR --dry-run"
+def _newest(nodes: Sequence[Status]) -> Status | None:
+    """A leader has the newest membership. Without one, a high term says nothing about a node's log."""
+    nodes = [each for each in of_one_history(nodes) if members_in(each)] or nodes
+    term = max((each.term for each in nodes), default=0)
+    return max(
+        nodes,
+        key=lambda each: (each.role == "leader" and each.term == term, each.commit_index, each.last_index),
+        default=None,
     )
 
 
-def _tried(answers: Mapping[str, object]) -> list[str]:
-    tried = []
-    for endpoint, answer in answers.items():
-        if isinstance(answer, FencepostError):
-            tried.append(f"{endpoint}  {failure_text(endpoint, answer)}")
-        elif isinstance(answer, Status):
-            leader = f", last leader {answer.leader}" if answer.leader else ""
-            state = (
-                "up, but excluded" if answer.history.excluded else f"up, {answer.role} in term {answer.term}{leader}"
-            )
-            tried.append(f"{endpoint}  {state}")
-    return tried
+def _client_addresses(nodes: Sequence[Status], members: Sequence[str]) -> dict[str, str]:
+    """The first node that knows a member's address decides."""
+    known: dict[str, str] = {}
+    for each in nodes:
+        named = [(node, peer.client_address) for node, peer in each.peers.items()]
+        for node, address in (*named, (each.leader, each.leader_client_address)):
+            if address and node in members:
+                known.setdefault(node, address)
+    return known
+
+
+def _plain(address: str) -> str:
+    host, _, port = address.lower().rpartition(":")
+    return f"{'127.0.0.1' if host == 'localhost' else host}:{port}"

@@ -41,6 +41,16 @@ class Reading(NamedTuple):
         return deciding(self.findings, self.subject, self.name)
 
     @property
+    def warns(self) -> bool:
+        """Whether the subject is listed only for findings that hold up no work, as a node that is down is."""
+        return not self.defined and self.cause is None
+
+    @property
+    def headline(self) -> Finding | None:
+        """The finding that the summary shows."""
+        return self.findings[0] if self.warns else self.cause
+
+    @property
     def state(self) -> str:
         return self.cause.state if self.cause else HealthState.OK if self.health or not self.defined else "unknown"
 
@@ -50,6 +60,8 @@ class Reading(NamedTuple):
 
     @property
     def label(self) -> str:
+        if self.warns:
+            return "warning"
         return f"{self.state} (stale)" if self.health and self.health.stale else str(self.state)
 
     def summary(self, render: Renderer) -> str:
@@ -59,7 +71,7 @@ class Reading(NamedTuple):
         if self.halted:
             return "failing, because the cluster has halted"
         if not self.defined:
-            return _printable(self.cause.message) if self.cause else "ok"
+            return _printable((self.cause or self.findings[0]).message)
         if (health := self.health) is None:
             return f"unknown: {self.why_unknown}"
         text = f"{health.state} since {render.time(health.since_ns)}"
@@ -132,9 +144,10 @@ def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
 def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterator[str]:
     """The findings that the summaries leave out. ``remedies`` adds the remedy of the one that each summary shows."""
     for reading in readings:
+        shown = reading.headline if remedies else reading.cause
         for each in reading.findings:
-            if each.message != HALTED and (each is not reading.cause or (remedies and each.remedy)):
-                what = "remedy" if each is reading.cause else _printable(each.message)
+            if each.message != HALTED and (each is not shown or (remedies and each.remedy)):
+                what = "remedy" if each is shown else _printable(each.message)
                 yield f"{each.subject} {each.name}: {what}:  {_remedy(each)}".removesuffix(":  ")
 
 

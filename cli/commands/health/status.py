@@ -9,33 +9,23 @@ from typing import Any
 import click
 
 from ....api.cluster import Election
-from ....api.findings import best_informed, findings_of_all
-from ....api.remedies import with_direct_remedies
+from ....api.findings import best_informed
 from ....api.status import Outbox, Status, retention_text
-from ....base.errors import FencepostError
 from ....outbox.status import Finding
 from ...app import Session, subcommand
-from ...output import Column, Renderer
+from ...output import Column, Columns, Renderer
 from ..cluster.upgrade import level_lines
 from ..parameters import interval_option
 from . import health_notes
 from . import status_notes as notes
-from .cluster_view import (
-    STATUS_TIMEOUT_S,
-    Answers,
-    failure_text,
-    leader_of,
-    part_of,
-    reached,
-    require_leader,
-    statuses,
-    without_guesses,
-)
+from .cluster_view import ClusterView, NodeView
+from .leadership import leader_of, require_leader
+from .survey import STATUS_TIMEOUT_S, survey
 
 _COLUMNS = (
     "endpoint",
     "node",
-    Column("role", lambda row: (row["part"] or row["role"]) if row["reachable"] else "unreachable"),
+    Column("role", lambda row: row["part"] or row["role"] or ("left over" if row["left_over"] else "unreachable")),
     "term",
     "leader",
     "commit",
@@ -48,47 +38,55 @@ _COLUMNS = (
 @subcommand(
     examples=("fencepost status", "fencepost status -o json"),
     short_help="Show the nodes, the leader and the health of resources.",
-    help="Show the nodes, the leader, the health of resources and sources, blocked lanes and warnings. A leader is "
-    "confirmed if it answers and either a majority of voters name it or it holds its lease. "
+    help="Show the members, the leader, the health of resources and sources, blocked lanes and warnings. An endpoint "
+    "that belongs to no member is marked as left over. DATA is the size of a node's log, snapshots and archive, and of "
+    "the files of its SqliteMachine. A leader is confirmed if it answers and either a majority of voters "
+    "name it or it holds its lease. "
     "Exit code 3 if no node answers, 4 if there is no leader.",
 )
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
 @interval_option("1s")
 async def status(session: Session, watch: bool, interval: int) -> None:
-    async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
+    async with session.client() as client:
         while True:
-            answers = without_guesses(await statuses(client), session.settings)
+            view = await survey(client, session.settings, session.settings.timeout_s(STATUS_TIMEOUT_S))
             if watch:
                 session.render.clear()
-            show(session.render, answers, [f"this client: {each}" for each in session.credentials().expiry_warnings()])
+            show(session.render, view, [f"this client: {each}" for each in session.credentials().expiry_warnings()])
             if not watch:
-                require_leader(answers)
+                require_leader(view)
                 return
             if session.render.closed:
                 return
             await asyncio.sleep(interval / 1e9)
 
 
-def show(render: Renderer, answers: Answers, own_warnings: Sequence[str] = ()) -> None:
-    answers = {at: with_direct_remedies(each) if isinstance(each, Status) else each for at, each in answers.items()}
-    warnings = [*notes.warnings(answers), *own_warnings]
-    body = summarise(answers) | {"warnings": warnings}
-    columns = (*_COLUMNS, notes.pending_column(render), "note=error")
-    render.show("Status", body, columns, rows="nodes", footer=list(_footer(answers, render)))
+def show(render: Renderer, view: ClusterView, own_warnings: Sequence[str] = ()) -> None:
+    warnings = [*notes.warnings(view), *own_warnings]
+    body = summarise(view) | {"warnings": warnings}
+    if render.format == "table":  # A note can be long, so it comes last.
+        more: Columns = (
+            "release=version",
+            Column("data", lambda row: notes.size_text(row["data_bytes"])),
+            "note=error",
+        )
+    else:  # Scripts count on the positions of the older columns.
+        more = ("note=error", "release=version", "data bytes")
+    columns = (*_COLUMNS, notes.pending_column(render), *more)
+    render.show("Status", body, columns, rows="nodes", footer=list(_footer(view, render)))
     for warning in warnings:
         render.warning(warning)
 
 
-def summarise(answers: Answers) -> dict[str, Any]:
-    """The result that ``status`` prints: a row per endpoint, the leader, and whether the leader is confirmed."""
-    nodes = reached(answers)
+def summarise(view: ClusterView) -> dict[str, Any]:
+    """The result that ``status`` prints: a row per member and left-over endpoint, and the leader."""
+    nodes, findings = view.statuses, view.findings()
     newest = best_informed(nodes) if nodes else None
-    findings = findings_of_all(nodes) if nodes else []
-    members = {part: getattr(newest, part, []) for part in ("voters", "outgoing", "learners")}
+    members = {part: getattr(view.newest, part, []) for part in ("voters", "outgoing", "learners")}
     return {
-        "leader": leader_of(answers),
-        "nodes": [_row(endpoint, answer, nodes, findings) for endpoint, answer in answers.items()],
-        "members": {**members, "joint": newest.joint if newest else False},
+        "leader": leader_of(view),
+        "nodes": [_row(each, findings) for each in view.nodes],
+        "members": {**members, "joint": view.newest.joint if view.newest else False},
         "last_election": _last_election(nodes),
         "outbox": _outbox(nodes),
         "blocked_lanes": notes.blocked_lanes(newest.resources if newest else {}),
@@ -102,23 +100,23 @@ def summarise(answers: Answers) -> dict[str, Any]:
     }
 
 
-def _row(
-    endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status], findings: Sequence[Finding]
-) -> dict[str, Any]:
-    if isinstance(answer, FencepostError):
+def _row(node: NodeView, findings: Sequence[Finding]) -> dict[str, Any]:
+    answer = node.status
+    row = {"endpoint": node.address or None, "reachable": answer is not None, "node": node.node or None}
+    standing = {"member": node.member, "left_over": node.left_over, "heard_by": node.heard_by or None}
+    said = notes.node_notes(answer, findings) if answer and not node.left_over else ()
+    note = "; ".join(filter(None, (node.failure, node.remark, *said))) or None
+    if answer is None:
         return {
-            "endpoint": endpoint, "reachable": False, "node": None, "role": None, "part": None, "term": None,
-            "leader": None, "commit": None, "applied": None, "snapshot_index": None, "activation": {},
-            "pending": None, "error": failure_text(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
-            "state_digest": None, "outbox": {}, "tls": {}, "scheduled": None, "history": {},
-            "machine": None, "stalled": None,
+            **row, "role": None, "part": None, "term": None, "leader": None, "commit": None, "applied": None,
+            "snapshot_index": None, "activation": {}, "pending": None, "error": note, "resources": {}, "peers": {},
+            "disk": {}, "state_digest": None, "outbox": {}, "tls": {}, "scheduled": None, "history": {},
+            "machine": None, "stalled": None, "version": None, "data_bytes": None, **standing,
         }  # fmt: skip
     return {
-        "endpoint": endpoint,
-        "reachable": True,
-        "node": answer.node_id,
+        **row,
         "role": answer.role,
-        "part": part_of(answer, best_informed(nodes)) or None,
+        "part": node.part or None,
         "term": answer.term,
         "leader": answer.leader or None,
         "commit": answer.commit_index,
@@ -129,7 +127,7 @@ def _row(
         "activation": {name: each.activation for name, each in answer.resources.items()},
         "pending": sum(each.pending for each in answer.resources.values()) + sum(answer.undefined.values()),
         "scheduled": sum(each.scheduled for each in answer.resources.values()),
-        "error": "; ".join(notes.node_notes(answer, findings)) or None,
+        "error": note,
         "resources": answer.resources,
         "peers": answer.peers,
         "disk": answer.disk,
@@ -142,23 +140,20 @@ def _row(
         "uptime_s": answer.uptime_s,
         "pid": answer.pid,
         "version": answer.version,
+        "data_bytes": answer.data_bytes,
+        **standing,
     }
 
 
-def _footer(answers: Answers, render: Renderer) -> Iterator[str]:
-    if not (nodes := reached(answers)):
+def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
+    if view.newest is None:
         yield "no leader known: no node gave its status"
         return
+    nodes, leader = view.statuses, leader_of(view)
     newest = best_informed(nodes)
-    if (leader := leader_of(answers)) is None:
-        yield "no leader"
-    elif leader.confirmed:
-        yield f"leader {leader}; named by {leader.agree} of {leader.voters} voters"
-    else:
-        why = "but it does not answer" if leader.gone else "which is not a majority"
-        named = f"named by {leader.agree} of {leader.voters} voters"
-        yield f"leader {leader.node} in term {leader.term}, UNCONFIRMED: {named}, {why}"
-    yield from notes.member_lines(newest)
+    yield leader.evidence(view) if leader else "no leader"
+    yield from notes.member_lines(view.newest)
+    yield from notes.endpoint_lines(view)
     if last := _last_election(nodes):
         yield f"last election: {last.node} in term {last.token.term}: {notes.stages_text(last)}"
     if outbox := _outbox(nodes):

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ....api.cluster import Election
-from ....api.findings import best_informed, findings_of_all, halts_of
+from ....api.findings import best_informed, halts_of
 from ....api.method import to_wire
 from ....api.status import MachineVersion, SourceStatus, Status
 from ....base.values import suggested
 from ....outbox.health.nodes import span_text
 from ....outbox.status import BlockedLane, Finding, ResourceStatus
 from ...output import Column, Renderer
-from .cluster_view import Answers, members_in, reached
+from .cluster_view import ClusterView
 
 _REASONS = {
     "in-doubt": "is in doubt",
@@ -60,6 +60,21 @@ def member_lines(status: Status) -> Iterator[str]:
         yield f"a membership change is in progress: from {' '.join(status.outgoing)} to {' '.join(status.voters)}"
     if status.learners:
         yield f"learners, which do not vote: {' '.join(status.learners)}"
+
+
+def endpoint_lines(view: ClusterView) -> Iterator[str]:
+    """Endpoints that are only incomplete may be so on purpose, so the advice comes with one that is left over."""
+    if left_over := [each.address for each in view.nodes if each.left_over]:
+        others = [each.label for each in view.nodes if each.status and not each.listed]
+        add = f"; add {', '.join(others)}" if others else ""
+        yield f"endpoints: remove {', '.join(left_over)}, which no member has{add}"
+
+
+def size_text(size: int | None) -> str | None:
+    if size is None:
+        return None
+    shift, unit = next((each for each in ((30, "GiB"), (20, "MiB")) if size >> each[0]), (10, "KiB"))
+    return f"{size / (1 << shift):.1f}{unit}"
 
 
 def machine_of(nodes: Sequence[Status]) -> MachineVersion | None:
@@ -169,11 +184,11 @@ def source_lines(sources: Mapping[str, SourceStatus], render: Renderer) -> Itera
             yield "  in fencepost_outbox, correct each row and set its error to NULL, or delete it"
 
 
-def warnings(answers: Answers) -> Iterator[str]:
-    if not (nodes := reached(answers)):
+def warnings(view: ClusterView) -> Iterator[str]:
+    if not (nodes := view.statuses):
         return
     shown = {each.node_id for each in nodes}
-    for finding in findings_of_all(nodes):
+    for finding in view.findings():
         if finding.subject == "node" and finding.cause not in _IN_TABLE:
             yield _text_of(finding)
         elif finding.subject == "node" and finding.name not in shown:
@@ -189,10 +204,6 @@ def warnings(answers: Answers) -> Iterator[str]:
     yield from backlog_warnings(newest)
     if ahead_s := newest.clock and newest.clock.ahead_s:
         yield f"clock skew: cluster time is {span_text(ahead_s)} ahead of the nodes' clocks, and never goes back"
-    known = {peer: link.client_address for each in nodes for peer, link in each.peers.items() if link.client_address}
-    for node in members_in(newest):
-        if node in known and known[node] not in answers and all(each.node_id != node for each in nodes):
-            yield f"{node} is a member, and its address {known[node]} is not among the endpoints; it did not answer"
 
 
 def guarantee_warnings(status: Status) -> Iterator[str]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import click
 
 from ....api.commands import GetCommand
-from ....api.findings import best_informed
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ....base.settings import did_you_mean
@@ -17,14 +17,15 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import TERMINAL
 from ....transport.client.api import Client
 from ...app import Session, UsageProblem, subcommand
-from ..cluster.member import is_responsive, members_of
-from .cluster_view import STATUS_TIMEOUT_S, part_of, reached, require_leader, statuses
+from ..cluster.member import is_responsive, members_of, refusal_text
+from .leadership import require_leader
+from .survey import STATUS_TIMEOUT_S, Look, survey
 
 POLL_S = 0.1
 ROUND_S = 3.0
 """A node has caught up when it lags the leader by less than this many seconds."""
 
-Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
+Probe = Callable[[Client, Look], Awaitable[tuple[bool, str]]]
 """Checks a condition once. Returns whether it holds, and a description of what was found."""
 
 
@@ -37,7 +38,7 @@ Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
 leader             a leader is confirmed
 ready              and every required resource is active on it
 node=ID:caught-up  that member is up and has the committed log
-applied=N          every reachable endpoint has applied index N
+applied=N          every reachable member (or the only endpoint) has applied N
 command=ID:done    the command has ended, with any outcome
 command=ID:STATE   the command is in that state
 
@@ -51,10 +52,11 @@ async def wait(session: Session, condition: str) -> None:
     error: FencepostError | None = None
     limit_s = session.settings.timeout_s(30.0)
     try:
-        async with asyncio.timeout(limit_s), session.client() as client:
+        async with asyncio.timeout(limit_s), session.client() as client, session.client() as asking:
+            look = partial(survey, asking, session.settings, STATUS_TIMEOUT_S, probing=condition.startswith("applied"))
             while True:
                 try:
-                    holds, found = await probe(client)
+                    holds, found = await probe(client, look)
                     error = None
                     if holds:
                         break
@@ -79,9 +81,9 @@ def parse_condition(text: str) -> Probe:
     """The probe for a value of ``--for``. Raises UsageProblem."""
     what, _, value = text.partition("=")
     if text in ("leader", "ready"):
-        return lambda client: _leader(client, ready=text == "ready")
+        return lambda _, look: _leader(look, ready=text == "ready")
     if what == "applied" and value.isascii() and value.isdigit():
-        return lambda client: _applied(client, int(value))
+        return lambda _, look: _applied(look, int(value))
     identity, colon, state = value.rpartition(":")
     if what == "node" and identity and state == "caught-up":
         return CaughtUp(identity)
@@ -92,18 +94,18 @@ def parse_condition(text: str) -> Probe:
                 f"--for {text}: no state {state!r}{did_you_mean(state, states)}; nothing was sent",
                 next_step=f"one of: {', '.join(states)}",
             )
-        return lambda client: _command(client, identity, state)
+        return lambda client, _: _command(client, identity, state)
     raise UsageProblem(
         f"--for {text}: write leader, ready, node=ID:caught-up, applied=N or command=ID:done; nothing was sent"
     )
 
 
-async def _leader(client: Client, *, ready: bool) -> tuple[bool, str]:
-    answers = await statuses(client, STATUS_TIMEOUT_S)
-    leader = require_leader(answers)
+async def _leader(look: Look, *, ready: bool) -> tuple[bool, str]:
+    view = await look()
+    leader = require_leader(view)
     if not ready or not leader.confirmed:
         return leader.confirmed, f"leader {leader}"
-    checks = leader.readiness(answers)
+    checks = leader.readiness(view)
     failed = [name for name, check in checks.items() if not check.ok]
     shown = failed or [name for name in checks if name.startswith("resource.")]
     states = ", ".join(_check_text(name, checks[name].detail) for name in shown)
@@ -115,14 +117,14 @@ def _check_text(name: str, detail: str) -> str:
     return f"{name.removeprefix('resource.')}:{state}" + (f" ({error})" if error else "")
 
 
-async def _applied(client: Client, index: int) -> tuple[bool, str]:
-    answers = await client.ask_all(GetStatus(), timeout_s=STATUS_TIMEOUT_S)
-    require_leader(answers)
-    nodes = reached(answers)
-    newest = best_informed(nodes)
-    applied = {each.node_id: each.applied_index for each in nodes if part_of(each, newest) in ("", "learner")}
+async def _applied(look: Look, index: int) -> tuple[bool, str]:
+    view = await look()
+    require_leader(view)
+    answering = [(each, each.status) for each in view.nodes if each.status and each.member and each.part != "waiting"]
+    applied = {each.node: status.applied_index for each, status in answering}
+    excluded = "".join(f"; {each.node} is excluded" for each, _ in answering if each.part == "excluded")
     found = ", ".join(f"{node}:{at}" for node, at in applied.items()) or "on no member"
-    return min(applied.values(), default=-1) >= index, f"applied {found}"
+    return min(applied.values(), default=-1) >= index, f"applied {found}{excluded}"
 
 
 class CaughtUp:
@@ -138,7 +140,7 @@ class CaughtUp:
         self._target = 0
         self._began = float("-inf")
 
-    async def __call__(self, client: Client) -> tuple[bool, str]:
+    async def __call__(self, client: Client, look: Look) -> tuple[bool, str]:
         node = self._node
         if self._now() - self._began > ROUND_S:
             # Make a linearizable read first, because until then a new leader's commit index may be outdated.
@@ -151,8 +153,9 @@ class CaughtUp:
             return False, f"{node} is not a member{did_you_mean(node, members)}"
         # The leader keeps the match index of a stopped node, so the node must also have answered during this round.
         if not is_responsive(members[node], within_s=elapsed_s):
-            return False, f"{node} does not answer the leader"
-        own = [each for each in reached(await statuses(client, STATUS_TIMEOUT_S)) if each.node_id == node]
+            is_refused = node in (await client.ask(GetStatus())).history.conflicts
+            return False, refusal_text(node) if is_refused else f"{node} does not answer the leader"
+        own = [each for each in (await look()).statuses if each.node_id == node]
         index = min([members[node].match_index or 0, *(each.applied_index for each in own)])
         return index >= self._target, f"{node} is at index {index}; the commit index was {self._target}"
 

@@ -9,10 +9,11 @@ import click
 
 from ....api.method import to_wire
 from ....api.reload import Reloaded
-from ....api.status import GetStatus
 from ....base.errors import ConfigurationError, FencepostError, NotFound
 from ...app import Session, dry_run_option, subcommand
 from ...output import NotReloaded
+from ..health.cluster_view import ClusterView
+from ..health.survey import survey
 
 if TYPE_CHECKING:
     from ....transport.client.api import Client
@@ -23,7 +24,7 @@ DISCOVERY_S = 5.0
 @subcommand(
     examples=("fencepost node reload", "fencepost node reload n2 --dry-run"),
     short_help="Make nodes read their configuration again.",
-    help="Make the given nodes, or all of them, read their files again and apply changes to resources, effects, "
+    help="Make the given nodes, or all members, read their files again and apply changes to resources, effects, "
     "sources, peers' addresses and the log level. All files are checked first: if one is invalid, no node changes. "
     "Fails if a node cannot be reached, after reloading the others.",
 )
@@ -31,7 +32,7 @@ DISCOVERY_S = 5.0
 @dry_run_option
 async def reload(session: Session, nodes: tuple[str, ...], dry_run: bool) -> None:
     async with session.client(timeout_s=60) as client:
-        addresses, missing = await _find(client, nodes)
+        addresses, missing = _find(await survey(client, session.settings, DISCOVERY_S), nodes)
         results = await _check(client, addresses)
         failure = None
         if not dry_run:
@@ -54,21 +55,20 @@ async def reload(session: Session, nodes: tuple[str, ...], dry_run: bool) -> Non
     if missing:
         raise NotReloaded(
             f"{', '.join(missing)} could not be reached, and {'was' if len(missing) == 1 else 'were'} not reloaded",
-            next_step="none for a node that is down: it reads its file when it starts",
+            next_step="a node that is down reads its file when it starts; if it still runs, repeat this later",
         )
 
 
-async def _find(client: Client, wanted: Sequence[str]) -> tuple[dict[str, str], list[str]]:
+def _find(view: ClusterView, wanted: Sequence[str]) -> tuple[dict[str, str], list[str]]:
     """The addresses of the wanted nodes that answer, and the names of the wanted nodes that do not."""
-    answers = await client.ask_all(GetStatus(), discover=True, timeout_s=DISCOVERY_S)
-    statuses = {address: each for address, each in answers.items() if not isinstance(each, FencepostError)}
-    if not statuses:
-        raise next(each for each in answers.values() if isinstance(each, FencepostError))
-    reached = {each.node_id: address for address, each in statuses.items()}
-    known = {node for each in statuses.values() for node in (each.node_id, *each.voters, *each.learners)}
+    if view.newest is None:
+        raise next(each.answer for each in view.nodes if isinstance(each.answer, FencepostError))
+    ours = [each for each in view.nodes if each.status and each.status.cluster_id == view.cluster_id]
+    reached = {each.node: each.address for each in ours}
+    known = {*view.members, *reached}
     if unknown := sorted(set(wanted) - known):
         raise NotFound(f"no node {', '.join(unknown)}; the nodes are {', '.join(sorted(known))}")
-    nodes = sorted(set(wanted) or known)
+    nodes = sorted(set(wanted) or known - {each.node for each in ours if each.left_over})
     return {node: reached[node] for node in nodes if node in reached}, [node for node in nodes if node not in reached]
 
 

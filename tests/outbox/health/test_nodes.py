@@ -136,6 +136,15 @@ def test_a_silent_learner_is_only_a_notice_and_a_lag_must_last():
     assert [(each.cause, each.severity) for each in assess(facts)] == [("lagging", "attention"), ("silent", "notice")]
 
 
+def test_a_silent_member_that_is_refused_is_not_to_be_started():
+    silent = MemberFacts(True, 600 * SECOND, 0)
+    found = assess(Facts(members={"n2": silent, "n3": silent}, history_conflicts={"n3": "wiped"}))
+    assert {each.name: "start it" in each.remedy for each in found if each.cause == "silent"} == {
+        "n2": True,
+        "n3": False,
+    }
+
+
 def test_an_error_that_names_a_file_in_another_encoding_is_reported_and_stops_no_node(world):
     node = follower(world)
     node.snapshots.error = "caf\udce9.py raised"
