@@ -1,4 +1,4 @@
-// A worker for a keyed resource of kind service (docs/resources/service-protocol.md).
+// A worker for a keyed resource of kind service (docs/reference/service-protocol.md).
 // Run it with: FENCEPOST_WORKER_SECRET=... node worker.mjs PORT
 import { createHmac, timingSafeEqual } from "node:crypto";
 import { createServer } from "node:http";

@@ -1,4 +1,4 @@
-"""The messages between a leader and a worker, and their signature (docs/resources/service-protocol.md).
+"""The messages between a leader and a worker, and their signature (docs/reference/service-protocol.md).
 
 Both sides ignore fields that they do not know, so a field that is added needs a default.
 """

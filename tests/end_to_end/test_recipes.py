@@ -1,4 +1,4 @@
-"""The recipes of docs/production.md, run as printed except for their ports."""
+"""The recipes of docs/web-servers.md and docs/production.md, run as printed except for their ports."""
 
 import os
 import shlex
@@ -22,8 +22,9 @@ from ..waiting import eventually
 
 pytestmark = pytest.mark.endure
 
-PAGE = (ROOT / "docs" / "production.md").read_text()
-CODE = [each for each in blocks(ROOT / "docs" / "production.md", ROOT) if each.language == "python"]
+PAGES = [ROOT / "docs" / "web-servers.md", ROOT / "docs" / "production.md"]
+PAGE = PAGES[0].read_text()
+CODE = [each for page in PAGES for each in blocks(page, ROOT) if each.language == "python"]
 FILES = {each.file: each.text for each in CODE if each.file}
 DJANGO_START, FLASK_START = (each.text for each in CODE if ".start()" in each.text)
 RECIPES = [

@@ -1,4 +1,4 @@
-"""The series behind the query for unfenced calls in docs/resources/README.md."""
+"""The series behind the query for unfenced calls in docs/reference/resources.md."""
 
 import re
 

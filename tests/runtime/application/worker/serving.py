@@ -74,7 +74,7 @@ def through_wsgi(worker, method, body=b"", *, chunked=False):
 
 
 def documented_call(**changes: Any) -> bytes:
-    page = blocks(ROOT / "docs/resources/service-protocol.md", ROOT)
+    page = blocks(ROOT / "docs/reference/service-protocol.md", ROOT)
     example = next(block.text for block in page if block.language == "json")
     return (
         json.dumps({**json.loads(example), "time": int(time.time()), "deadline": time.time() + 31, **changes})
