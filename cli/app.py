@@ -29,12 +29,14 @@ from ..transport.client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
 
 if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
     from ..api.method import Request
     from ..transport.client.api import Client
 
 T = TypeVar("T")
-Subcommands = Mapping[str, str | click.Command]
-"""By name: a subcommand, or the ``module:name`` from which it is imported."""
+Subcommands = Mapping[str, tuple[str, str] | click.Command]
+"""By name: a group, or the ``module:name`` of a subcommand in the package ``commands`` and its summary."""
 
 CLIENT_TIMEOUT_S = 30.0
 """The default of ``--timeout`` for a submission."""
@@ -256,11 +258,25 @@ class FencepostGroup(_Documented, click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         where = self.lazy.get(cmd_name)
-        if not isinstance(where, str):
+        if not isinstance(where, tuple):
             return where
-        module, _, name = where.partition(":")
-        found: click.Command = getattr(importlib.import_module(module, __package__), name)
+        module, _, name = where[0].partition(":")
+        found: click.Command = getattr(importlib.import_module(f".commands.{module}", __package__), name)
         return found
+
+    def summary(self, name: str) -> str:
+        where = self.lazy[name]
+        return where[1] if isinstance(where, tuple) else where.help or ""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, self.summary(name)) for name in self.lazy])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        from click.shell_completion import CompletionItem
+
+        names = [CompletionItem(name, help=self.summary(name)) for name in self.lazy if name.startswith(incomplete)]
+        return names + click.Command.shell_complete(self, ctx, incomplete)  # A group's method would import them all.
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)
@@ -297,8 +313,7 @@ class RootGroup(FencepostGroup):
             for heading, names in self._tasks.items():
                 formatter.write_paragraph()
                 formatter.write_text(heading.upper())
-                found = [(name, command) for name in names if (command := self.get_command(ctx, name))]
-                formatter.write_dl([(name.ljust(width), command.get_short_help_str(60)) for name, command in found])
+                formatter.write_dl([(name.ljust(width), self.summary(name)) for name in names])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[_ARGUMENTS] = list(args)

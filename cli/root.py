@@ -1,4 +1,7 @@
-"""The ``fencepost`` command and its subcommands, which are imported on first use."""
+"""The ``fencepost`` command and its subcommands, which are imported on first use.
+
+Each subcommand's summary stands here, so that listing the subcommands imports none of them.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +27,16 @@ cluster = FencepostGroup(
         "fencepost cluster transfer-leader n2",
     ),
     lazy={
-        "init": ".commands.cluster.init:init",
-        "transfer-leader": ".commands.cluster.handover:transfer_leader",
-        "step-down": ".commands.cluster.handover:step_down",
-        "events": ".commands.cluster.events:events",
-        "losses": ".commands.cluster.losses:losses",
-        "redo": ".commands.cluster.losses:redo",
-        "accept": ".commands.cluster.losses:accept",
-        "allow": ".commands.cluster.drill:allow",
-        "upgrade": ".commands.cluster.upgrade:upgrade",
-        "recover": ".commands.cluster.recover:recover",
+        "init": ("cluster.init:init", "Write the configuration files of a cluster."),
+        "transfer-leader": ("cluster.handover:transfer_leader", "Transfer leadership."),
+        "step-down": ("cluster.handover:step_down", "Make the leader step down."),
+        "events": ("cluster.events:events", "Show elections, activations and refusals."),
+        "losses": ("cluster.losses:losses", "List the commands whose rows or effects a database has lost."),
+        "redo": ("cluster.losses:redo", "Execute the commands again whose effects a resource has lost."),
+        "accept": ("cluster.losses:accept", "Accept that the log or a database has lost data."),
+        "allow": ("cluster.drill:allow", "Let a drill use a resource or source."),
+        "upgrade": ("cluster.upgrade:upgrade", "Raise the feature level."),
+        "recover": ("cluster.recover:recover", "Begin a new incarnation from one node's data."),
     },
 )
 
@@ -42,11 +45,11 @@ member = FencepostGroup(
     help="List, add and remove members.",
     examples=("fencepost member list", "fencepost member add n4 127.0.0.1:7004"),
     lazy={
-        "list": ".commands.cluster.member:list_members",
-        "config": ".commands.cluster.member_file:config",
-        "add": ".commands.cluster.member:add",
-        "promote": ".commands.cluster.member:promote",
-        "remove": ".commands.cluster.member:remove",
+        "list": ("cluster.member:list_members", "List the members and their progress."),
+        "config": ("cluster.member_file:config", "Write the configuration file of a new node."),
+        "add": ("cluster.member:add", "Add a node to the cluster."),
+        "promote": ("cluster.member:promote", "Make a learner a voter."),
+        "remove": ("cluster.member:remove", "Remove a node permanently."),
     },
 )
 
@@ -55,13 +58,13 @@ machine = FencepostGroup(
     help="Inspect, repair, import and export an embedded state machine.",
     examples=("fencepost machine status", "fencepost machine dismiss"),
     lazy={
-        "status": ".commands.cluster.machine:status",
-        "dismiss": ".commands.cluster.machine:dismiss",
-        "upgrade": ".commands.cluster.machine:upgrade",
-        "keep": ".commands.cluster.machine:keep",
-        "shrink": ".commands.cluster.machine:shrink",
-        "import": ".commands.cluster.machine_files:import_",
-        "export": ".commands.cluster.machine_files:export_",
+        "status": ("cluster.machine:status", "Show the members' programs, and what has failed."),
+        "dismiss": ("cluster.machine:dismiss", "End the findings, and retry a failed migration."),
+        "upgrade": ("cluster.machine:upgrade", "Let the machine's version rise."),
+        "keep": ("cluster.machine:keep", "Replace the other members' states with this one's."),
+        "shrink": ("cluster.machine:shrink", "Write each member's SQLite file anew."),
+        "import": ("cluster.machine_files:import_", "Found a cluster from an SQLite database."),
+        "export": ("cluster.machine_files:export_", "Write the database as a plain SQLite file."),
     },
 )
 
@@ -70,9 +73,9 @@ token = FencepostGroup(
     help="Create, list and revoke access tokens.",
     examples=("fencepost token create dashboard --role read", "fencepost token list"),
     lazy={
-        "create": ".commands.access.credentials:create",
-        "list": ".commands.access.credentials:list_tokens",
-        "revoke": ".commands.access.credentials:revoke",
+        "create": ("access.credentials:create", "Create a token."),
+        "list": ("access.credentials:list_tokens", "List tokens."),
+        "revoke": ("access.credentials:revoke", "Revoke a token."),
     },
 )
 
@@ -81,10 +84,10 @@ cert = FencepostGroup(
     help="Manage certificates.",
     examples=("fencepost cert show", "fencepost cert renew admin"),
     lazy={
-        "issue": ".commands.access.cert:issue",
-        "renew": ".commands.access.cert:renew",
-        "show": ".commands.access.cert:show",
-        "revoke": ".commands.access.credentials:revoke_certificate",
+        "issue": ("access.cert:issue", "Issue a certificate."),
+        "renew": ("access.cert:renew", "Replace certificates, or the authority."),
+        "show": ("access.cert:show", "Show certificates, by default all in the authority's directory."),
+        "revoke": ("access.credentials:revoke_certificate", "Revoke a certificate."),
     },
 )
 
@@ -93,10 +96,10 @@ node = FencepostGroup(
     help="Run one node, or check or reload its configuration.",
     examples=("fencepost node check-config n1.toml", "fencepost node start --config n1.toml"),
     lazy={
-        "init": ".commands.processes.node:init",
-        "start": ".commands.processes.node:start",
-        "check-config": ".commands.processes.node:check_config",
-        "reload": ".commands.processes.reload:reload",
+        "init": ("processes.node:init", "Make the data directory of a new cluster's node."),
+        "start": ("processes.node:start", "Run one node until SIGINT or SIGTERM."),
+        "check-config": ("processes.node:check_config", "Check a node's configuration file."),
+        "reload": ("processes.reload:reload", "Make nodes read their configuration again."),
     },
 )
 
@@ -105,14 +108,14 @@ command = FencepostGroup(
     help="Inspect, cancel, retry and resolve commands.",
     examples=("fencepost command list", "fencepost command show order-1001 --history"),
     lazy={
-        "list": ".commands.outbox.command:list_commands",
-        "show": ".commands.outbox.command:show",
-        "watch": ".commands.outbox.command:watch",
-        "cancel": ".commands.outbox.operator_requests:cancel",
-        "retry": ".commands.outbox.operator_requests:retry",
-        "redrive": ".commands.outbox.operator_requests:redrive",
-        "resolve": ".commands.outbox.operator_requests:resolve",
-        "discard": ".commands.outbox.operator_requests:discard",
+        "list": ("outbox.command:list_commands", "List commands in log order, or newest first."),
+        "show": ("outbox.command:show", "Show one command."),
+        "watch": ("outbox.command:watch", "Follow one command to its end."),
+        "cancel": ("outbox.operator_requests:cancel", "Cancel commands that have not ended."),
+        "retry": ("outbox.operator_requests:retry", "Skip the backoff of waiting commands."),
+        "redrive": ("outbox.operator_requests:redrive", "Retry dead letters and failed commands."),
+        "resolve": ("outbox.operator_requests:resolve", "Record the outcome of commands in doubt."),
+        "discard": ("outbox.operator_requests:discard", "Discard dead letters and failed follow-ups."),
     },
 )
 
@@ -121,13 +124,13 @@ resource = FencepostGroup(
     help="Inspect and manage resources and their fences.",
     examples=("fencepost resource list", "fencepost resource mode ledger"),
     lazy={
-        "list": ".commands.outbox.resource:list_resources",
-        "pause": ".commands.outbox.resource:pause",
-        "resume": ".commands.outbox.resource:resume",
-        "fences": ".commands.outbox.resource:fences",
-        "claim": ".commands.outbox.resource:claim",
-        "release": ".commands.outbox.resource:release",
-        "mode": ".commands.outbox.mode:mode",
+        "list": ("outbox.resource:list_resources", "List resources and their state."),
+        "pause": ("outbox.resource:pause", "Start no more attempts at a resource."),
+        "resume": ("outbox.resource:resume", "End the pause of a resource."),
+        "fences": ("outbox.resource:fences", "Show the fence of every resource."),
+        "claim": ("outbox.resource:claim", "Claim a resource's fence again."),
+        "release": ("outbox.resource:release", "Take over the ledger of a deleted cluster."),
+        "mode": ("outbox.mode:mode", "How a resource treats writes without a token."),
     },
 )
 
@@ -135,7 +138,7 @@ source = FencepostGroup(
     "source",
     help="Set up outbox tables in your database.",
     examples=("fencepost source init shop --config n1.toml", "fencepost source init shop --config n1.toml --sql"),
-    lazy={"init": ".commands.outbox.source:init"},
+    lazy={"init": ("outbox.source:init", "Create a source's outbox table.")},
 )
 
 scope = FencepostGroup(
@@ -143,11 +146,11 @@ scope = FencepostGroup(
     help="Inspect scopes and their holders.",
     examples=("fencepost scope list", "fencepost scope show scheduler"),
     lazy={
-        "list": ".commands.scopes.scope:list_scopes",
-        "show": ".commands.scopes.scope:show",
-        "watch": ".commands.scopes.scope:watch",
-        "resign": ".commands.scopes.scope:resign",
-        "script": ".commands.scopes.scope:script",
+        "list": ("scopes.scope:list_scopes", "List the scopes that are held or have a checkpoint."),
+        "show": ("scopes.scope:show", "Show a scope's holder, lease and queue."),
+        "watch": ("scopes.scope:watch", "Print a scope's holder whenever it changes."),
+        "resign": ("scopes.scope:resign", "Make a scope's holder give it up."),
+        "script": ("scopes.scope:script", "Print the token check for other languages."),
     },
 )
 
@@ -156,12 +159,12 @@ check = FencepostGroup(
     help="Health checks: exit code 0 or 8.",
     examples=("fencepost check ready", "fencepost check quorum-critical n3"),
     lazy={
-        "live": ".commands.health.check:live",
-        "ready": ".commands.health.check:ready",
-        "health": ".commands.health.check:health",
-        "lag": ".commands.health.check:lag",
-        "fences": ".commands.health.check:fences",
-        "quorum-critical": ".commands.health.check:quorum_critical",
+        "live": ("health.check:live", "Whether every member answers."),
+        "ready": ("health.check:ready", "Whether commands are being executed."),
+        "health": ("health.check:health", "Whether work gets done."),
+        "lag": ("health.check:lag", "Whether every member keeps up."),
+        "fences": ("health.check:fences", "Whether every fence has the leader's token."),
+        "quorum-critical": ("health.check:quorum_critical", "Whether the cluster can spare a node."),
     },
 )
 
@@ -170,9 +173,9 @@ log = FencepostGroup(
     help="Inspect the log, on disk or on a node.",
     examples=("fencepost log tail", "fencepost log verify n1"),
     lazy={
-        "tail": ".commands.cluster.log:tail",
-        "get": ".commands.cluster.log:get",
-        "verify": ".commands.cluster.log:verify",
+        "tail": ("cluster.log:tail", "Show the last entries of the log."),
+        "get": ("cluster.log:get", "Show one entry of the log."),
+        "verify": ("cluster.log:verify", "Check a data directory."),
     },
 )
 
@@ -181,9 +184,9 @@ snapshot = FencepostGroup(
     help="Back up and restore the cluster's state.",
     examples=("fencepost snapshot save monday.snapshot", "fencepost snapshot inspect backup.snapshot"),
     lazy={
-        "save": ".commands.cluster.snapshot:save",
-        "inspect": ".commands.cluster.snapshot:inspect",
-        "restore": ".commands.cluster.snapshot:restore",
+        "save": ("cluster.snapshot:save", "Save the state of the cluster in a file."),
+        "inspect": ("cluster.snapshot:inspect", "Check a saved snapshot, and show what is in it."),
+        "restore": ("cluster.snapshot:restore", "Make a new data directory from a saved snapshot."),
     },
 )
 
@@ -192,9 +195,9 @@ jepsen = FencepostGroup(
     help="Test for safety violations under faults.",
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen run --seeds 1..2"),
     lazy={
-        "check": ".commands.tools.jepsen:check",
-        "run": ".commands.tools.jepsen_runs:run",
-        "replay": ".commands.tools.jepsen_runs:replay",
+        "check": ("tools.jepsen:check", "Check histories for linearizability."),
+        "run": ("tools.jepsen_runs:run", "Simulate a cluster under faults."),
+        "replay": ("tools.jepsen_runs:replay", "Replay one seed."),
     },
 )
 
@@ -206,8 +209,8 @@ debug = FencepostGroup(
         "fencepost debug storage-recover cut-off --acks cut-off.acks",
     ),
     lazy={
-        "storage-workload": ".commands.tools.debug:storage_workload",
-        "storage-recover": ".commands.tools.debug:storage_recover",
+        "storage-workload": ("tools.debug:storage_workload", "Run a seeded storage workload."),
+        "storage-recover": ("tools.debug:storage_recover", "Check the data of an interrupted workload."),
     },
 )
 
@@ -218,22 +221,22 @@ debug = FencepostGroup(
     examples=("fencepost status", 'fencepost submit ledger credit \'{"account": "a", "cents": 5}\''),
     tasks={
         "Develop an application": {
-            "demo": ".commands.processes.demo:demo",
-            "dev": ".commands.processes.dev:dev",
-            "definitions": ".commands.processes.definitions:definitions",
-            "worker": ".commands.processes.worker:worker",
+            "demo": ("processes.demo:demo", "See the fence refuse a deposed leader."),
+            "dev": ("processes.dev:dev", "Run a throw-away node for development."),
+            "definitions": ("processes.definitions:definitions", "Print the nodes' definitions of an outbox."),
+            "worker": ("processes.worker:worker", "Serve an outbox's handlers to a cluster."),
             "source": source,
         },
         "Work with commands": {
-            "submit": ".commands.outbox.submit:submit",
+            "submit": ("outbox.submit:submit", "Submit a command for EFFECT of RESOURCE."),
             "command": command,
             "resource": resource,
         },
         "See how a cluster is doing": {
-            "status": ".commands.health.status:status",
+            "status": ("health.status:status", "Show the nodes, the leader and the health of resources."),
             "check": check,
-            "wait": ".commands.health.wait:wait",
-            "explain": ".commands.tools.explain:explain",
+            "wait": ("health.wait:wait", "Wait until the cluster or a command is ready."),
+            "explain": ("tools.explain:explain", "What an error code means, and what to do."),
         },
         "Run a cluster": {
             "cluster": cluster,
@@ -244,15 +247,15 @@ debug = FencepostGroup(
             "log": log,
             "cert": cert,
             "token": token,
-            "proxy": ".commands.processes.proxy:proxy",
+            "proxy": ("processes.proxy:proxy", "A fence in front of an HTTP API that has none."),
         },
         "Lead and lock": {
-            "lead": ".commands.scopes.lead:lead",
-            "lock": ".commands.scopes.lead:lock",
+            "lead": ("scopes.lead:lead", "Run a command while leading a scope."),
+            "lock": ("scopes.lead:lock", "Run a command once while holding a scope."),
             "scope": scope,
         },
         "Tools": {
-            "completion": ".commands.tools.completion:completion",
+            "completion": ("tools.completion:completion", "Print a completion script for SHELL (bash, zsh, fish)."),
             "jepsen": jepsen,
             "debug": debug,
         },

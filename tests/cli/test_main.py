@@ -252,8 +252,8 @@ def test_a_group_without_a_command_shows_its_help(path: tuple[str, ...]) -> None
     result = run(*path)
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr.startswith("Examples:\n")
-    for line in result.stderr.partition("Commands:\n")[2].partition("\n\n")[0].splitlines():
-        assert not line.endswith("..."), f"{line}: give it a short_help that fits"
+    for name in found.lazy:
+        assert re.search(rf"\n  {name} +{re.escape(found.summary(name))}\n", result.stderr), "a summary has one line"
 
 
 def test_commands_reach_the_nodes_only_through_typed_requests() -> None:
@@ -446,6 +446,27 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     libraries = r"structlog|rich|uvloop|cryptography|sqlite3|csv|difflib|importlib\.metadata"
     parts = r"storage|jepsen|cli\.bulk|raft\.(node|effects|core\.events|outbox\.machine)|transport\.client\.session"
     assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []
+
+
+def test_listing_or_completing_commands_imports_none_of_them() -> None:
+    script = """
+import os, sys
+from fencepost.cli.root import fencepost
+for group in sys.argv[1:]:
+    for last in (["--help"], [], ["stauts"]):
+        fencepost.main([*group.split(), *last], standalone_mode=False)
+    os.environ.update(_FENCEPOST_COMPLETE="zsh_complete", COMP_WORDS=f"fencepost {group}", COMP_CWORD="9")
+    try:
+        fencepost.main([])
+    except SystemExit:
+        del os.environ["_FENCEPOST_COMPLETE"]
+print([name for name in sys.modules if name.startswith(("fencepost.cli.commands", "rich"))])
+"""
+    groups = [" ".join(path) for path, found in every_command() if isinstance(found, FencepostGroup)]
+    program = [sys.executable, "-c", script, *groups]
+    found = subprocess.run(program, env=environment(), capture_output=True, check=True, timeout=30, text=True)
+    assert "plain\nstart\nRun one node until SIGINT or SIGTERM.\n" in found.stdout
+    assert found.stdout.splitlines()[-1] == "[]"
 
 
 @pytest.mark.slow

@@ -32,7 +32,6 @@ _hosts = click.option(
         "fencepost cert issue shop --role read --role 'submit:ledger*'",
         "fencepost cert issue n4 --role peer --host n4.example.com",
     ),
-    short_help="Issue a certificate.",
     help="Write NAME.crt and NAME.key for a client, or for the node NAME. The name ca creates the authority.",
 )
 @click.argument("name")
@@ -68,7 +67,6 @@ def issue(
 
 @subcommand(
     examples=("fencepost cert renew admin", "fencepost cert renew n1 --host n1.example.com"),
-    short_help="Replace certificates, or the authority.",
     help="Replace each certificate and its key, keeping roles and hosts. The old one stays valid until it expires or "
     "is revoked. The name ca makes a new authority, which ca.crt trusts beside the old one.",
 )

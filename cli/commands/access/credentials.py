@@ -30,7 +30,6 @@ Otherwise a name such as db1 would be mistaken for a hexadecimal serial number.
         "fencepost token create dashboard --role read",
         "fencepost token create shop --role 'submit:ledger*' --role 'scope:shop/*'",
     ),
-    short_help="Create a token.",
     help="Create an access token and print it. It is shown only once: the cluster stores its hash.",
 )
 @click.argument("name")
@@ -53,7 +52,6 @@ def create(session: Session, name: str, roles: tuple[str, ...]) -> None:
 @subcommand(
     "list",
     examples=("fencepost token list", "fencepost token list -o json"),
-    short_help="List tokens.",
     help="List the valid tokens, and the serial numbers of revoked certificates.",
 )
 def list_tokens(session: Session) -> None:
@@ -65,7 +63,6 @@ def list_tokens(session: Session) -> None:
 
 @subcommand(
     examples=("fencepost token revoke dashboard", "fencepost token revoke shop -o json"),
-    short_help="Revoke a token.",
     help="Revoke the token NAME on every node, and close its connections.",
 )
 @click.argument("name")
@@ -77,7 +74,6 @@ def revoke(session: Session, name: str) -> None:
 @subcommand(
     "revoke",
     examples=("fencepost cert revoke 5D1C7A9E03B4F268", "fencepost cert revoke 5d:1c:7a:9e:03:b4:f2:68 -o json"),
-    short_help="Revoke a certificate.",
     help="Revoke a certificate on every node, and close its connections. This cannot be undone. Tokens that it "
     "created, and other certificates of the same name, stay valid.",
 )

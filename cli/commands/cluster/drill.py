@@ -16,7 +16,6 @@ _UNCHECKED = "could not check whether a living cluster uses it"
 
 @subcommand(
     examples=("fencepost cluster allow ledger", "fencepost cluster allow ledger -o json"),
-    short_help="Let a drill use a resource or source.",
     help="Let a cluster that was restored with --drill use the resources and sources NAME. The leader first watches "
     "them for some seconds. If a living cluster uses one, nothing is allowed. The answer says which could not be "
     "checked. A permission ends when its name leads to another database or address.",

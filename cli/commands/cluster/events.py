@@ -27,7 +27,6 @@ _COLUMNS = ("time=time_ns", "event", "node", "term", "index", "resource", "detai
 
 @subcommand(
     examples=("fencepost cluster events", "fencepost cluster events --last 20 -o json"),
-    short_help="Show elections, activations and refusals.",
     help="Show events, oldest first. Elections (with the duration of each stage) and activations come from the log "
     "and use cluster time. Campaigns, transfers, membership changes and refused tokens are kept by each node "
     "until it restarts, and use its clock. With --follow, an election is shown again after its first effect.",

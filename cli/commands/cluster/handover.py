@@ -26,7 +26,6 @@ _COLUMNS = (
 
 @subcommand(
     examples=("fencepost cluster transfer-leader", "fencepost cluster transfer-leader n2"),
-    short_help="Transfer leadership.",
     help="Transfer leadership to NODE, or to the most up-to-date voter. Running effects get up to 3 s to finish; "
     "then the target catches up and takes over. If it does not, the current leader continues.",
 )
@@ -37,7 +36,6 @@ def transfer_leader(session: Session, node: str) -> None:
 
 @subcommand(
     examples=("fencepost cluster step-down", "fencepost cluster step-down --timeout 10s -o json"),
-    short_help="Make the leader step down.",
     help="Make the leader step down without a successor. Running effects get up to 3 s to finish. A new leader is "
     "elected after an election timeout. Prefer `transfer-leader`.",
 )

@@ -35,7 +35,6 @@ Batches = AsyncGenerator[list[dict[str, Any]], None]
 
 @subcommand(
     examples=("fencepost log verify n1", "fencepost log verify n1 -o json"),
-    short_help="Check a data directory.",
     help="Verify every checksum and the consistency of a data directory, and summarise it. Damage is reported with "
     "file, offset and log index, and exit code 8. Changes nothing and takes no lock, so the node may be "
     "running. A torn last record is not damage: the next start truncates it.",
@@ -91,7 +90,6 @@ def _entries(row: Mapping[str, Any]) -> str:
 
 @subcommand(
     examples=("fencepost log tail -n 5", "fencepost log tail --data-dir n1 -o json"),
-    short_help="Show the last entries of the log.",
     help="Show the last log entries: commands, dispatches, outcomes, elections and membership changes. A node "
     "returns only committed entries. With --data-dir, entries not known to be committed are included and marked "
     "with ?.",
@@ -164,7 +162,6 @@ def _stamp(path: Path) -> object:
 
 @subcommand(
     examples=("fencepost log get 2", "fencepost log get 2 --data-dir n1"),
-    short_help="Show one entry of the log.",
     help="Show one log entry in full. Exit code 7 if it was compacted into a snapshot or does not exist yet.",
 )
 @click.argument("index", type=click.IntRange(min=1))

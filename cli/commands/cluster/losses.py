@@ -29,7 +29,6 @@ _note_option = click.option("--note", default="", help="The reason, for the log 
 
 @subcommand(
     examples=("fencepost cluster losses --details", "fencepost cluster losses ledger --lost effect -o json"),
-    short_help="List the commands whose rows or effects a database has lost.",
     help="List the commands whose rows, cancellations or effects the source or resource NAME has lost, or those of "
     "all. A held command does not start until you run 'cluster accept'. 'cluster redo' repairs lost effects. The "
     "leader reads the databases first, and answers BUSY if it cannot.",
@@ -109,7 +108,6 @@ def _note(row: LostCommand) -> str:
 
 @subcommand(
     examples=("fencepost cluster redo ledger --note 'failover at 03:10'", "fencepost cluster redo ledger -o json"),
-    short_help="Execute the commands again whose effects a resource has lost.",
     help="Execute the commands again that had succeeded, and whose effects RESOURCE has lost. Each keeps its id and "
     "goes to the end of its lane. Unless you give its ID, a command is skipped if its row is lost too, if it was "
     "to be cancelled, or if it is a follow-up that a newer one replaces. If a redone handler enqueues a lost row "
@@ -135,7 +133,6 @@ def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> No
         "fencepost cluster accept ledger --cancel --take-new-rows --note 'the lost orders were refunded'",
         "fencepost cluster accept",
     ),
-    short_help="Accept that the log or a database has lost data.",
     help="End the disagreements that status reports for the source or resource NAME, or all of them, and stop missing "
     "a source that is no longer defined. What was lost stays lost, so run 'cluster losses' and 'cluster redo' first. "
     "Unfinished commands whose rows are lost now run, unless you give --cancel. A cluster that had halted executes its "

@@ -39,7 +39,6 @@ def _ask(session: Session, request: Request[R]) -> R:
 
 @subcommand(
     examples=("fencepost machine status", "fencepost machine status -o json"),
-    short_help="Show the members' programs, and what has failed.",
     help="Show each member's program and the one that the cluster has admitted, what holds the version back, the "
     "abandoned proposals, a failed migration, and whether the replicas differ.",
 )
@@ -103,7 +102,6 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
 
 @subcommand(
     examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
-    short_help="End the findings, and retry a failed migration.",
     help="End the findings that 'machine status' shows. Abandoned proposals stay abandoned. A failed migration is "
     "tried again. Split replicas are compared again: a node that differs from a majority then takes a copy, and "
     "without a majority the finding returns.",
@@ -120,7 +118,6 @@ def dismiss(session: Session) -> None:
 
 @subcommand(
     examples=("fencepost machine upgrade --dry-run", "fencepost machine upgrade --yes"),
-    short_help="Let the machine's version rise.",
     help="Let the version rise to the one that all members have, in a cluster of Node(hold_version=True), and wait for "
     "its migrations. This ends all rollback: afterwards, an older program refuses to start.",
 )
@@ -165,7 +162,6 @@ async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_
 
 @subcommand(
     examples=("fencepost machine keep n1 --dry-run", "fencepost machine keep n1 --yes"),
-    short_help="Replace the other members' states with this one's.",
     help="Make every other member discard its state, and take a copy of NODE's. This is for replicas that are split, "
     "or of which one has given way. What only the others have is lost. First release a program that is deterministic, "
     "or the replicas will differ again. Writes can pause until the copies have arrived.",
@@ -188,7 +184,6 @@ def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
 
 @subcommand(
     examples=("fencepost machine shrink", "fencepost machine shrink --yes"),
-    short_help="Write each member's SQLite file anew.",
     help="Make each member write its file anew, without free pages and without the remains of deleted rows, and wait "
     "for that. Rows and rowids stay as they are, and afterwards the file shrinks by itself. Proposals wait meanwhile. "
     "A member needs room for a second file; without that, it goes on with the old one.",

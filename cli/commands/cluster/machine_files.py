@@ -39,7 +39,6 @@ from .snapshot import SAVE_TIMEOUT_S, load_on_connect, on_connect_option, open_s
         "fencepost machine import shop.db --dry-run --schema schema.sql",
         "fencepost machine import shop.db data --cluster-id shop --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002",
     ),
-    short_help="Found a cluster from an SQLite database.",
     help="Create one node's data directory, whose SqliteMachine begins with the rows of FILE. Repeat for every node, "
     "with the same file and the same --nodes. It first lists what cannot be replicated; exit code 8 if that rules the "
     "import out. FILE is never changed, and must not be in use. DIR must be empty or missing, and needs room for "
@@ -169,7 +168,6 @@ def _next_steps(file: Path, others: list[str], incarnation: int, options: dict[s
 @subcommand(
     "export",
     examples=("fencepost machine export shop.db", "fencepost machine export monday.db --backup monday.snapshot"),
-    short_help="Write the database as a plain SQLite file.",
     help="Write the database of a SqliteMachine as a plain SQLite file, without fencepost's tables and without traces "
     "of deleted rows. From a running cluster, it includes every proposal acknowledged before the call. OUT appears "
     "only once it is complete, and its folder needs room for the database twice. Exit code 8 if the database is "

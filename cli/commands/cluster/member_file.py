@@ -32,7 +32,6 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
         "fencepost member config n4 127.0.0.1:7004 --like n1.toml --out n4.toml",
         "fencepost member config n5 127.0.0.1:7005 --like n1.toml --client 127.0.0.1:8105 --out n5.toml",
     ),
-    short_help="Write the configuration file of a new node.",
     help="Write the configuration file for a new node. Its settings and resources are copied from --like; the "
     "peers come from the running cluster. Once started, the node waits for `fencepost member add`. Nothing is "
     "overwritten.",

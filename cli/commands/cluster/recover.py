@@ -37,7 +37,6 @@ _LOST_WORK = (
         "fencepost cluster recover --unsafe --data-dir n1 --dry-run",
         "fencepost cluster recover --unsafe --data-dir n1 --yes",
     ),
-    short_help="Begin a new incarnation from one node's data.",
     help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost, "
     "or when status asks for a new incarnation. "
     "Its log may lack acknowledged commands, so wait instead if a lost node can come back. The cluster starts a "

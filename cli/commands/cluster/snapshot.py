@@ -67,7 +67,6 @@ def load_on_connect(target: str | None) -> OnConnect | None:
         "fencepost snapshot save monday.snapshot",
         "fencepost snapshot save tuesday.snapshot --data-dir n1",
     ),
-    short_help="Save the state of the cluster in a file.",
     help="Save a consistent snapshot of a running cluster. It includes every command acknowledged before the call, "
     "also with --from. With --data-dir it is read from disk and holds what that node knew to be committed; "
     "proposals of an application's own state machine need a running node. FILE appears only once it is complete. "
@@ -185,7 +184,6 @@ _COLUMNS: Columns = [
 
 @subcommand(
     examples=("fencepost snapshot inspect backup.snapshot", "fencepost snapshot inspect backup.snapshot -o json"),
-    short_help="Check a saved snapshot, and show what is in it.",
     help="Verify a saved snapshot, and show its cluster, time, members and command counts. The database of a "
     "SqliteMachine gets SQLite's integrity check, for which a large one is copied to TMPDIR or beside FILE. Other "
     "machines' states are only checksummed. FILE may be a pipe, or - for standard "
@@ -232,7 +230,6 @@ def _tally(counts: dict[str, int]) -> str:
         "fencepost snapshot restore backup.snapshot restored-n1 --node n1",
         "fencepost snapshot restore backup.snapshot new-n1 --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002",
     ),
-    short_help="Make a new data directory from a saved snapshot.",
     help="Create one node's data directory from a saved snapshot. Repeat for every node, with the same file and the "
     "same --nodes. The cluster starts a new incarnation, so its nodes and resources refuse any surviving old "
     "node. FILE may be a pipe, or - for standard input. DIR must be empty or missing.",

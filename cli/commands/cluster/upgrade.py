@@ -18,7 +18,6 @@ from .member import refusal_text, refused_members
 
 @subcommand(
     examples=("fencepost cluster upgrade --dry-run", "fencepost cluster upgrade --yes"),
-    short_help="Raise the feature level.",
     help="Enable the features of this version, once every member runs it. Afterwards, older versions can neither "
     "join the cluster nor open its data.",
 )

@@ -142,7 +142,6 @@ def list_commands(session: Session, state: str | None, **filters: Any) -> None:
 
 @subcommand(
     examples=("fencepost command show order-1001", "fencepost command show order-1001 --history"),
-    short_help="Show one command.",
     help="Show the state and result of one command. --history adds each step, with its attempt and token. "
     "If the command is still a row in a source, the error NOT_FOUND says why it waits there.",
 )
@@ -186,7 +185,6 @@ async def _get(client: Client, operation_id: str) -> CommandDetail:
 
 @subcommand(
     examples=("fencepost command watch order-1001", "fencepost command watch order-1001 --timeout 10s -o jsonl"),
-    short_help="Follow one command to its end.",
     help="Print every step of one command until it has ended. Exit code 0 when it succeeded, 8 when it failed or "
     "did not end within --timeout (default: no limit).",
 )

@@ -14,7 +14,6 @@ from ..parameters import SettingType
 
 @subcommand(
     examples=("fencepost resource mode ledger", "fencepost resource mode ledger observe"),
-    short_help="How a resource treats writes without a token.",
     help="Show how a resource treats writes without a token, or advance its mode: from off to observe, which counts "
     "them, then to enforce, which refuses them. A mode cannot be reverted.",
 )

@@ -62,7 +62,6 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
         "fencepost command cancel order-1001 --note 'ordered twice'",
         "fencepost command cancel --resource ledger --lane alice --dry-run",
     ),
-    short_help="Cancel commands that have not ended.",
     help="Cancel a command. The answer is definite if no attempt can have taken effect. Otherwise it is 'requested': "
     "no further attempt starts, and the command is cancelled once it turns out not to have been applied."
     + _SELECTION_HELP,
@@ -78,7 +77,6 @@ def cancel(session: Session, note: str, **selection: Any) -> None:
         "fencepost command retry order-1001",
         "fencepost command retry --resource ledger --error 'HTTP 503' --yes",
     ),
-    short_help="Skip the backoff of waiting commands.",
     help="Try a waiting command now: skip its backoff, and make it the next probe of an open breaker. A pause, the "
     "rate limit, a not-before time and the order of its lane still apply. The answer is 'unchanged' if there was no "
     "backoff. Filters select commands in retry-wait unless --state is given. For a failed command or a dead letter, "
@@ -96,7 +94,6 @@ def retry(session: Session, note: str, **selection: Any) -> None:
         "fencepost command redrive order-1001",
         "fencepost command redrive --state failed --error 'HTTP 404' --since 1h --dry-run",
     ),
-    short_help="Retry dead letters and failed commands.",
     help="Retry a dead letter under the same id. It keeps its history and moves to the end of its lane. Dead letters "
     "of one lane keep the order in which they were submitted; if one is refused, those after it are skipped. If the "
     "resource reports that a command was applied, it succeeds and the answer is 'resolved'. A failed command can be "
@@ -117,7 +114,6 @@ def redrive(session: Session, note: str, not_applied: bool, **selection: Any) ->
         "fencepost command resolve order-1001 --as done --note 'seen in the bank statement'",
         "fencepost command resolve --resource ledger --as failed --note 'not in the bank statement' --dry-run",
     ),
-    short_help="Record the outcome of commands in doubt.",
     help="Record the outcome of a command in doubt, after you have checked the resource. Nothing is executed. done: "
     "it succeeded. failed: it was not applied, and becomes a dead letter. A dead letter that was applied after all "
     "can be resolved as done. A command that is being retried after an unknown outcome can be resolved too. "
@@ -144,7 +140,6 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
         "fencepost command discard order-1001 --note 'refunded by hand'",
         "fencepost command discard --all --dry-run",
     ),
-    short_help="Discard dead letters and failed follow-ups.",
     help="Discard a dead letter permanently: it counts as failed, and its lane continues. Discarding a failed "
     "follow-up dismisses its finding, and it can then no longer be redriven. Filters select those only with "
     "--state failed." + _SELECTION_HELP,

@@ -30,7 +30,6 @@ _COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation
 
 @subcommand(
     examples=("fencepost resource fences", "fencepost resource fences -o json"),
-    short_help="Show the fence of every resource.",
     help="Read the fence stored in each resource: token (incarnation.term), holder and activation state.",
 )
 def fences(session: Session) -> None:
@@ -46,7 +45,6 @@ def _dispatched(session: Session, released_title: str) -> str:
 @subcommand(
     "list",
     examples=("fencepost resource list", "fencepost resource list -o json"),
-    short_help="List resources and their state.",
     help="List the leader's resources with their health, guarantee, activation state, and the number of commands "
     "that are pending, dispatched, dead or in doubt.",
 )
@@ -70,7 +68,6 @@ _note = click.option("--note", default="", metavar="TEXT", help="The reason, rec
 
 @subcommand(
     examples=("fencepost resource pause ledger", "fencepost resource pause ledger --note 'bank maintenance'"),
-    short_help="Start no more attempts at a resource.",
     help="Start no more attempts at a resource until it is resumed, also after a failover or restart. Submissions "
     "are still accepted. Attempts that have started run to their end; repeat the command to see whether any is left. "
     "Deadlines and retry horizons keep running, and a warning names the first of each.",
@@ -83,7 +80,6 @@ def pause(session: Session, name: str, note: str) -> None:
 
 @subcommand(
     examples=("fencepost resource resume ledger", "fencepost resource resume ledger --note 'bank is back'"),
-    short_help="End the pause of a resource.",
     help="End the pause of a resource. It starts with one call, and speeds up as calls succeed.",
 )
 @click.argument("name", shell_complete=resource_names)
@@ -102,7 +98,6 @@ def _show_pause(session: Session, reply: Paused) -> None:
 
 @subcommand(
     examples=("fencepost resource claim ledger", "fencepost resource claim ledger --wait -o json"),
-    short_help="Claim a resource's fence again.",
     help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
     "has an older token. Nothing is executed there until the claim succeeds, and the leader keeps trying. Exit "
     "code 8 if the resource refuses the claim within two seconds.",
@@ -141,7 +136,6 @@ async def _status_once_claimed(client: Client, name: str, until: float) -> Resou
 
 @subcommand(
     examples=("fencepost resource release ledger --dry-run", "fencepost resource release ledger --yes"),
-    short_help="Take over the ledger of a deleted cluster.",
     help="Free a resource that answers WRONG_CLUSTER because its ledger belongs to a cluster that no longer exists. "
     "Run it against the new cluster. It deletes the old cluster's deduplication records and lane positions, and keeps "
     "your data and the fence mode. Asks for the old cluster's id first.",

@@ -17,7 +17,6 @@ from ...app import PATH, Session, subcommand
 
 @subcommand(
     examples=("fencepost source init shop --config n1.toml", "fencepost source init shop --config n1.toml --sql"),
-    short_help="Create a source's outbox table.",
     help="Create the table fencepost_outbox in the database of [sources.NAME]. It adds what the tables of an "
     "older release lack, is safe to repeat, and needs no running node.",
 )

@@ -24,7 +24,6 @@ from ...app import PATH, Session, UsageProblem, subcommand
         "fencepost definitions shop.effects:outbox --service http://127.0.0.1:7300",
         "fencepost definitions shop.effects:outbox --service https://workers.internal --set shop.on_dead=block",
     ),
-    short_help="Print the nodes' definitions of an outbox.",
     help="Print the TOML that nodes need to execute an Outbox through workers: its sources, resources, effects, "
     "retries and follow-ups. With --out, write the file that node.definitions names. "
     "What it cannot express is reported. It reads no secret and connects to nothing.",

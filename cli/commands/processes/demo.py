@@ -12,7 +12,6 @@ from ...app import PATH, Session, subcommand
 
 @subcommand(
     examples=("fencepost demo", "fencepost demo --scenario crash-loop --keep demo --seed 7"),
-    short_help="See the fence refuse a deposed leader.",
     help="Start real nodes and a SQLite ledger on this machine, submit payments, inject a fault, and verify from the "
     "files on disk that each payment took effect exactly once. Takes about 15 s. Exit code 8 if a check fails.",
 )

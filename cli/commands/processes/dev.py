@@ -51,7 +51,6 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
 
 @subcommand(
     examples=("fencepost dev", "fencepost dev resources.toml --address 127.0.0.1:7005"),
-    short_help="Run a throw-away node for development.",
     help="Run one node with the status page until SIGINT or SIGTERM, and create its sources' tables. Given "
     "MODULE:OUTBOX, it runs that Outbox, and restarts with its commands when the code changes. Given FILE, it takes "
     "[resources.…] and [sources.…] from it, and reloads when it changes. The default is resources.toml or, if there is "

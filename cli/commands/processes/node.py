@@ -41,7 +41,6 @@ _overrides = click.option(
         "fencepost node init --config n1.toml",
         "fencepost node init --config n1.toml --set node.data_dir=volumes/n1",
     ),
-    short_help="Make the data directory of a new cluster's node.",
     help="Make the empty data directory of one node of a new cluster. A node needs this once if cluster.bootstrap is "
     "false, which keeps a restart on an empty disk from founding the cluster again. Never run it for a node that has "
     "lost its data.",
@@ -105,7 +104,6 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
 @subcommand(
     examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
-    short_help="Check a node's configuration file.",
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
     "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. FILE may also "
     "be the definitions that nodes share.",

@@ -12,7 +12,6 @@ from ...app import PATH, Session, start_wait, subcommand
 
 @subcommand(
     examples=("fencepost proxy --config proxy.toml", "fencepost proxy --config proxy.toml --check"),
-    short_help="A fence in front of an HTTP API that has none.",
     help="Run a proxy in front of an HTTP API that cannot compare tokens. It compares the token, recognises the "
     "operation id and records the request in one durable step, then sends it; a repeat gets the first "
     "answer. Runs until SIGINT or SIGTERM. Run one process per API, and let nothing bypass it.",

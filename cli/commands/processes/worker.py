@@ -11,7 +11,6 @@ from ...app import Session, run_async, start_wait, subcommand
 
 @subcommand(
     examples=("fencepost worker shop.effects:outbox", "fencepost worker shop.effects:outbox --listen 127.0.0.1:7301"),
-    short_help="Serve an outbox's handlers to a cluster.",
     help="Serve the handlers of an Outbox, which a cluster calls through resources of kind service. An address "
     "beyond loopback needs a secret in FENCEPOST_WORKER_SECRET, or in the file that FENCEPOST_WORKER_SECRET_FILE "
     "names. Django is set up first if DJANGO_SETTINGS_MODULE is set. On SIGINT or SIGTERM, it finishes the running "

@@ -45,7 +45,6 @@ def _parameters(function: Callable[..., Any]) -> Any:
 
 @subcommand(
     examples=("fencepost lead scheduler -- ./scheduler", "fencepost lead tenant-7 --ttl 30s -- ./worker --tenant 7"),
-    short_help="Run a command while leading a scope.",
     help="Wait to lead SCOPE, then run COMMAND until it exits. If the lease is lost, its process group gets SIGTERM, "
     f"then SIGKILL, and it is started again after the next election.\n\n{_HELP}",
 )
@@ -56,7 +55,6 @@ async def lead(session: Session, scope: str, command: Sequence[str], ttl: int, l
 
 @subcommand(
     examples=("fencepost lock migration -- ./migrate", "fencepost lock report --no-wait -- ./report --daily"),
-    short_help="Run a command once while holding a scope.",
     help="Wait for SCOPE, then run COMMAND once. If the lease is lost, its process group gets SIGTERM, then SIGKILL, "
     f"and the exit code is 5.\n\n{_HELP}",
 )

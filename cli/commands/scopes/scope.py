@@ -52,7 +52,6 @@ def show(session: Session, scope: str) -> None:
 
 @subcommand(
     examples=("fencepost scope watch scheduler", "fencepost scope watch scheduler -o jsonl"),
-    short_help="Print a scope's holder whenever it changes.",
     help="Print a scope's holder whenever it changes, until interrupted. Quick successive changes may be merged.",
 )
 @click.argument("scope")
@@ -82,7 +81,6 @@ async def _next_holder(session: Session, client: Client, scope: str, token: str 
 
 @subcommand(
     examples=("fencepost scope resign scheduler --dry-run", "fencepost scope resign scheduler"),
-    short_help="Make a scope's holder give it up.",
     help="Make the current holder give up SCOPE. The next in line starts once the holder has stopped or its lease has "
     "expired. The holder may campaign again.",
 )
@@ -103,7 +101,6 @@ def resign(session: Session, scope: str, dry_run: bool) -> None:
 
 @subcommand(
     examples=("fencepost scope script postgres", "fencepost scope script redis"),
-    short_help="Print the token check for other languages.",
     help="Print the token check for use from any language: SQL that installs fencepost_scopes.guard() in PostgreSQL, "
     "or Lua to put at the start of a Redis script.",
 )

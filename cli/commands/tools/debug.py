@@ -26,7 +26,6 @@ _COLUMNS = (Column.of("verdict"), Column.of("acknowledged"), Column.of("second c
         "fencepost debug storage-workload life --seed 7",
         "fencepost debug storage-workload long-life --seed 7 --steps 60 --thread",
     ),
-    short_help="Run a seeded storage workload.",
     help="Run a seeded workload in DIR, which must be empty or missing: appends, votes, truncations, segment rolls, "
     "snapshots, compaction and SQLite effects. Prints the plan, then one line as each step becomes durable. "
     "Interrupt it anywhere and check the result with `storage-recover`.",
@@ -57,7 +56,6 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
         "fencepost debug storage-recover cut-off --acks cut-off.acks",
         "fencepost debug storage-recover cut-off --acks cut-off.acks -o json",
     ),
-    short_help="Check the data of an interrupted workload.",
     help="Recover a copy of an interrupted `storage-workload` as a node would, and check it: acknowledged steps are "
     "intact, unfinished ones are atomic, and nothing else is present. Also simulates a second crash at each "
     "step of the recovery and of the next write, and reopens the copy twice. Exit code 8 for a violation, "

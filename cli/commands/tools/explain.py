@@ -18,7 +18,6 @@ def _codes(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[
 
 @subcommand(
     examples=("fencepost explain OUTCOME_UNKNOWN", "fencepost explain"),
-    short_help="What an error code means, and what to do.",
     help="What an error code means, whether anything was committed, and what to do. Without CODE, list all codes.",
 )
 @click.argument("code", required=False, shell_complete=_codes)

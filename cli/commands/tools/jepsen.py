@@ -30,7 +30,6 @@ _COLUMNS = (
     "check",
     cls=FencepostCommand,
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen check history.jsonl ledger.jsonl -v"),
-    short_help="Check histories for linearizability.",
     help="Check recorded histories (one JSON operation per line) for linearizability. Prints `FILE ok`, "
     "`FILE illegal`, or `FILE unknown` if the search reached its limit. With -v, shows on stderr the first response "
     "that no order explains. The operations select the model: read, write and cas a register; append and sappend a "

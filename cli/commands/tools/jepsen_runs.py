@@ -70,7 +70,6 @@ class FaultNumbers(click.ParamType[tuple[int, ...]]):
     "run",
     cls=FencepostCommand,
     examples=("fencepost jepsen run --seeds 1..2", "fencepost jepsen run --seeds 7 --nodes 5 -o json"),
-    short_help="Simulate a cluster under faults.",
     help="Simulate a cluster under faults, once per seed, and check the invariants after every event. Prints "
     "`SEED ok` or `SEED violated`, and on stderr a replay command for each violation.\n\n"
     "Exit code 8 if anything was violated.",
@@ -97,7 +96,6 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
     "replay",
     cls=FencepostCommand,
     examples=("fencepost jepsen replay 7", "fencepost jepsen replay 7 --faults 0,2 --safety 4.5 --quiet-for 0 -v"),
-    short_help="Replay one seed.",
     help="Replay one seed exactly, or with fewer faults or for less time. A violation prints its reason and the last "
     "events on stderr. With -v, every run prints its plan and last events; jepsen/README.md explains the format.\n\n"
     "Exit code 8 if anything was violated.",
