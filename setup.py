@@ -16,7 +16,8 @@ PACKAGE = Path(__file__).resolve().parent / "src" / "fencepost"
 if (PACKAGE / "raft").is_file():
     raise SystemExit(
         "this checkout has no symbolic links (src/fencepost/raft is a text file): "
-        "run `git config core.symlinks true` and `git checkout -- src`, or install the published wheel"
+        "run `git config core.symlinks true` and `git checkout -- src`, "
+        "or install a wheel that was built from a checkout that has them"
     )
 
 links = (path for path in PACKAGE.iterdir() if path.is_symlink())

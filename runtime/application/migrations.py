@@ -52,7 +52,8 @@ def add_tables(target: object, *, version: int = 1) -> None:
 
     if version > VERSION:
         raise ConfigurationError(
-            "this version of the tables needs a newer fencepost", next_step="pip install --upgrade fencepost"
+            "this version of the tables needs a newer fencepost",
+            next_step="install a newer checkout:  pip install /path/to/fencepost",
         )
 
     def create(executor: Any, dialect: str, connection: Any) -> None:

@@ -23,7 +23,7 @@ def exporting_spans() -> Iterator[None]:
         if any(map(os.environ.get, _ENDPOINTS)) and os.environ.get("OTEL_TRACES_EXPORTER") != "none":
             shutdown = _install()
     except ImportError as error:
-        _LOG.warning("spans_not_exported", reason=str(error), next_step="pip install 'fencepost[otel]'")
+        _LOG.warning("spans_not_exported", reason=str(error), next_step="pip install '/path/to/fencepost[otel]'")
     except ValueError as error:
         _LOG.warning("spans_not_exported", reason=str(error), next_step="correct the OTEL_ variables")
     try:
