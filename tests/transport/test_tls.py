@@ -15,6 +15,7 @@ from fencepost.base.principal import Certificate
 from fencepost.runtime.config.certificates import Authority, describe
 from fencepost.runtime.config.cluster_files import replace_files
 from fencepost.transport.address import is_loopback, parse_address
+from fencepost.transport.http.port import HttpPort
 from fencepost.transport.server import HANDSHAKES_MAX
 from fencepost.transport.tls.credentials import NodeCredentials
 from fencepost.transport.tls.node import NodeTls
@@ -25,7 +26,7 @@ from .certificates import Pki, client_hello
 from .peer_world import LIMITS, transport_of, until
 from .samples import local_node
 from .tls_helpers import TlsNode, greet
-from .world import DEADLINE_S, unused_address
+from .world import DEADLINE_S, Lines, unused_address
 
 DAY_S = 86_400
 
@@ -52,9 +53,9 @@ async def stack():
         yield stack
 
 
-async def peer_port(stack, tls):
+async def peer_port(stack, tls, **options):
     limits = LIMITS._replace(handshake_sweeps=10**6, missed_pings_max=10**6)
-    transport = transport_of(local_node("n1"), "127.0.0.1:0", {}, tls=tls, limits=limits)
+    transport = transport_of(local_node("n1"), "127.0.0.1:0", {}, tls=tls, limits=limits, **options)
     await transport.start()
     stack.push_async_callback(transport.close)
     return transport.address
@@ -120,6 +121,28 @@ def test_a_token_is_sent_in_clear_only_on_loopback_or_with_consent():
     assert hello("192.0.2.1:1", insecure=True).token == hello("[::1]:1").token == "secret"
     assert "secret" not in repr(hello("127.0.0.1:1"))
     assert not any(map(is_loopback, ["0.0.0.0:1", "[::]:1", "127.0.0.1.invalid:1", "localhost.invalid:1"]))
+
+
+async def test_a_client_at_the_peer_port_is_sent_to_the_client_port_and_not_advised_a_role(pki, stack):
+    lines = Lines()
+    address = await peer_port(stack, pki.node(), log=lines)
+    callers = {"127.0.0.1:7101": pki.client(), "its client port": Credentials(ca=pki.ca, token="secret")}
+    for where, credentials in callers.items():
+        with pytest.raises(HandshakeRefused, match="but a client connected; its client port is 7101") as raised:
+            await greet(address, credentials)
+        assert raised.value.next_step == f"clients connect to {where}"
+    assert lines.names() == ["peer_refused"]
+    assert "role" not in repr(lines.events)
+
+
+@pytest.mark.parametrize("as_node", ["", "n2"])
+@pytest.mark.parametrize("encrypted", [False, True])
+async def test_a_client_or_peer_at_the_http_port_is_told_so(pki, stack, as_node, encrypted):
+    port = HttpPort("127.0.0.1:0", None, public=True, tls=pki.node() if encrypted else None)
+    await port.start()
+    stack.push_async_callback(port.close)
+    with pytest.raises(HandshakeRefused, match="this is an HTTP port"):
+        await greet(port.address, pki.client() if encrypted else Credentials(), as_node)
 
 
 async def test_a_peer_needs_the_certificate_of_its_node_id(pki, stack):

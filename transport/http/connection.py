@@ -31,9 +31,12 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Scope
 
+from ...base.errors import HandshakeRefused
 from ...base.logs import get_logger
 from ..tls.node import NodeTls
 from ..tls.server import ServerLayer
+from ..wire.codec import encode_refuse
+from ..wire.framing import FRAME_START
 from .exchange import Exchange, Headers, response_head
 from .messages import CONNECTION, HttpAnswer, problem
 
@@ -222,6 +225,8 @@ class HttpConnection(asyncio.Protocol):
                 self._reject(431, f"the headers are longer than {HEAD_BYTES_MAX} bytes")
             elif buffer.startswith(b"\x16\x03"):
                 self._reject(400, "this port does not use TLS")
+            elif buffer.startswith(FRAME_START):
+                self._refuse_frames()
         elif (count := buffer.count(b"\n", 0, end)) > HEADERS_MAX:
             self._reject(431, f"{count} headers; the limit is {HEADERS_MAX}")
         elif not self._read_prepared(end + 4):
@@ -386,6 +391,15 @@ class HttpConnection(asyncio.Protocol):
         responding = self._exchange.responded and not self._exchange.over
         if not (self._ending or responding):
             self.write(last_response(problem(status, code, why)))
+        self._receiving = True
+        self.finish()
+
+    def _refuse_frames(self) -> None:
+        """Answer a client or a peer in its own protocol. It would otherwise wait, and report that the node is down."""
+        error = HandshakeRefused(
+            "this is an HTTP port", next_step="give the node's client port; a peer needs its peer port"
+        )
+        self.write(encode_refuse(error))
         self._receiving = True
         self.finish()
 

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from ...base.errors import FrameInvalid
 from ..server import AcceptedConnection, Port
 from ..wire.codec import MESSAGE_TYPES, FrameType, Hello
-from ..wire.handshake import welcome_to_peer
+from ..wire.handshake import check_is_peer, welcome_to_peer
 from .link import LinkOwner, PeerLimits
 from .send_queues import SendQueues
 
@@ -55,8 +55,12 @@ class PeerConnection(AcceptedConnection):
     def _check(self, hello: Hello) -> None:
         # Check the certificate first, because the other checks reveal the cluster id in errors and store the peer's
         # instance id on disk.
-        if self._server.tls is not None and self.encrypted:
-            self._server.tls.check_node(self.certificate, hello.node_id)
+        if (tls := self._server.tls) is not None and self.encrypted:
+            # A client must not be advised to get a node's certificate, which has every right. One that has not proved
+            # who it is learns only a port, because the address may name an internal host.
+            is_known = self.certificate is not None and not tls.revoked(self.certificate)
+            check_is_peer(self._owner.node, hello, names_host=is_known)
+            tls.check_node(self.certificate, hello.node_id)
         self._owner.greeted(hello)
 
     def _greet(self, hello: Hello) -> None:

@@ -35,7 +35,7 @@ TRUNCATED = 0x100
 
 HEADER_BYTES = 16
 _MAGIC = b"FP"
-_START = _MAGIC + bytes((FRAME_VERSION,))
+FRAME_START = _MAGIC + bytes((FRAME_VERSION,))
 _HEADER = Struct(">2sBBIII")
 _CHECKED = Struct(">2sBBII")
 _CHECKED_BYTES = 12
@@ -155,13 +155,13 @@ class FrameDecoder:
         """
         available = len(data) - start
         if available < HEADER_BYTES:
-            self._needed = HEADER_BYTES if available >= len(_START) else available + 1
+            self._needed = HEADER_BYTES if available >= len(FRAME_START) else available + 1
             if available:
-                _check_start(data[start : start + len(_START)])
+                _check_start(data[start : start + len(FRAME_START)])
             return None
         magic, version, frame_type, group, length, checksum = _HEADER.unpack_from(data, start)
         if magic != _MAGIC or version != FRAME_VERSION:
-            _check_start(data[start : start + len(_START)])
+            _check_start(data[start : start + len(FRAME_START)])
         if group:
             raise FrameInvalid(f"frame of group {group}; this version knows only group 0")
         if length > self.limit:
@@ -179,7 +179,7 @@ class FrameDecoder:
 
 
 def _check_start(start: bytes) -> None:
-    if _START.startswith(start):
+    if FRAME_START.startswith(start):
         return
     if start[:2] == _MAGIC:
         raise FrameInvalid(

@@ -140,6 +140,18 @@ def welcome_to_client(local: LocalNode) -> Welcome:
     )
 
 
+def check_is_peer(local: LocalNode, hello: Hello, *, names_host: bool = True) -> None:
+    """Send a client on to the client port. The port is in the message too, because a list of nodes shows only that."""
+    if hello.role != PEER:
+        port = local.client_address.rpartition(":")[2]
+        address = dialable(local.client_address) if names_host else ""
+        raise HandshakeRefused(
+            f"this is the peer port of node {local.node_id}, but a {hello.role} connected"
+            + (f"; its client port is {port}" if port else ""),
+            next_step=f"clients connect to {address or 'its client port'}",
+        )
+
+
 def check_peer_hello(
     local: LocalNode,
     hello: Hello,
@@ -149,11 +161,7 @@ def check_peer_hello(
     retired: Collection[str] = (),
 ) -> None:
     """Check a ``Hello`` on the peer port. Raises :class:`HandshakeRefused`."""
-    if hello.role != PEER:
-        raise HandshakeRefused(
-            f"this is the peer port of node {local.node_id}, but a {hello.role} connected",
-            next_step=f"clients connect to {dialable(local.client_address) or 'its client port'}",
-        )
+    check_is_peer(local, hello)
     _check_version(hello.version, PEER_VERSION)
     _check_cluster(local, hello.cluster_id, hello.incarnation, hello.node_id)
     if hello.to_node_id != local.node_id:
