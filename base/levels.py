@@ -87,6 +87,8 @@ RESUMED_LEVEL = 6
 
 VERDICTS_LEVEL = 7
 """The log records the members' program, the outcomes of the machine's entries, and the entries that are abandoned."""
+RESENT_LEVEL = 7
+"""A proposal that its node sends again is refused if the id of the first try may have been forgotten."""
 
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 

@@ -68,6 +68,7 @@ from .embedding.applying.endings import Deliveries, MachineResource
 from .embedding.hosts.disk.host import DiskHost
 from .embedding.hosts.interface import Site
 from .embedding.hosts.missing import ProposalGuard
+from .embedding.id_window import IdWindow
 from .embedding.verdicts.court import Court
 from .embedding.verdicts.operator import MachineCalls
 from .health import HealthMonitor
@@ -316,6 +317,7 @@ class WiredNode:
             "incarnation": self.identity.incarnation,
             "version": VERSION,
         }
+        self.id_window = IdWindow(loop, self.staging)
         queries = self._queries = NodeQueries(
             loop=loop,
             machine=self.machine,
@@ -332,6 +334,7 @@ class WiredNode:
             state_machine=self.identity.has_machine,
             machine_version=lambda: self.court.gate.status() if self.court else None,
             stuck_queries=lambda: self._on_disk.reads.stuck if self._on_disk else [],
+            short_retention=self.id_window.shortfall,
             links=self._links,
             resources=effects.status,
             readiness=self.readiness,

@@ -74,6 +74,7 @@ class NodeQueries:
     state_machine: bool
     machine_version: Callable[[], api.MachineVersion | None]
     stuck_queries: Callable[[], list[str]]
+    short_retention: Callable[[], str]
     links: Callable[[], dict[str, api.Peer]]
     resources: Callable[[], dict[str, ResourceStatus]]
     readiness: Callable[[dict[str, ResourceStatus]], dict[str, api.Check]]
@@ -127,6 +128,7 @@ class NodeQueries:
             machine=self.machine_version(),
             stalled=self.loop.applier.stalled,
             stuck_queries=self.stuck_queries(),
+            short_retention=self.short_retention(),
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,
@@ -178,6 +180,7 @@ class NodeQueries:
             disk=self.disk(),
             snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,
             stuck_queries=self.stuck_queries(),
+            short_retention=self.short_retention(),
             state_digest=self._state_digest(),
             configuration=self.configuration(),
             tls=self.tls(),

@@ -159,6 +159,7 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     slow_disk: str = ""
     snapshot_error: str = ""
     stuck_queries: Sequence[str] = ()
+    short_retention: str = ""
     differs_from: Sequence[str] = ()
     """The members whose latest state digest is not this node's."""
     problems: Sequence[str] = ()

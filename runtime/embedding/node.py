@@ -311,7 +311,7 @@ class Node(Generic[C, R]):
         data = checked(self._commands, command, "proposal")
         entry = encode_envelope(Envelope(operation_id, self._retention if operation_id else None, data))
         fields = self._fields
-        wrapped = None if fields is None else lambda: wrap(entry, fields.dispensable(data))
+        wrapped = None if fields is None else lambda sent: wrap(sent, fields.dispensable(data))
         return await running.submissions.propose(
             entry, operation_id, self._results, optional_seconds(timeout_s, timeout), wrapped
         )

@@ -381,6 +381,7 @@ LIMITS = {
             "Default `ProposalRetention.seconds`",
             "Oldest ids forgotten",
         ),
+        ("runtime.embedding.id_window:TIMEOUT_MAX_S", "Timeout that `short-retention` considers", "Counts as this"),
         ("runtime.embedding.applying.applier:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
         ("runtime.embedding.applying.program:MACHINE_VERSION_MAX", "`machine_version`", "The start fails"),
         (

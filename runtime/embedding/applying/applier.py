@@ -26,6 +26,7 @@ from .envelope import (
     ApplyResult,
     Delivery,
     Envelope,
+    Resent,
     Status,
     decode_envelope,
     decode_version,
@@ -210,7 +211,9 @@ class ProposalApplier(Generic[C, R]):
         if known is not None:
             self._unapplied.append(entry.index)
             return encode_result(_result_of_repeat(known, digest))
-        if self.ids.is_expired(operation_id):
+        if self.ids.is_expired(operation_id) or (
+            type(envelope) is Resent and self.ids.may_have_forgotten_after(envelope.after_index)
+        ):
             self._unapplied.append(entry.index)
             detail = f"operation id {operation_id!r} has expired: it may have been applied before"
             return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))

@@ -53,6 +53,11 @@ class Ids:
         self._emptied = 0
         """This many of the oldest records are known to have no result."""
         self.forgotten_ns = forgotten_ns
+        self.unguarded_ns = 0
+        """When the newest id was applied that has expired and would count as new; 0 if there is none.
+
+        This is only for reports. It is not replicated, and starts at 0 again after a snapshot is restored.
+        """
         self.endings: dict[str, int] = {}
         """By follow-up: ``DELIVERED``, or the lane position at which it was skipped. These ids do not expire."""
 
@@ -87,6 +92,10 @@ class Ids:
         created_ns = _created_ns(operation_id)
         return created_ns is not None and created_ns <= self.forgotten_ns
 
+    def may_have_forgotten_after(self, index: int) -> bool:
+        """Whether the id of an entry with a higher index than this may have expired."""
+        return self.forgotten_ns > 0 and self._order[0].index > index + 1
+
     def remember(self, record: Remembered, retention: Retention, *, keeps_ids: bool = False) -> None:
         """Add a record, and drop older ones that exceed ``retention``.
 
@@ -106,8 +115,10 @@ class Ids:
             self._emptied -= self._emptied > 0
             del self._by_id[forgotten.operation_id]
             self._result_bytes -= _size_of(forgotten)
-            created_ns = min(_created_ns(forgotten.operation_id) or 0, forgotten.time_ns + AHEAD_NS)
-            self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, created_ns)
+            created_ns, latest_ns = _created_ns(forgotten.operation_id), forgotten.time_ns + AHEAD_NS
+            self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, min(created_ns or 0, latest_ns))
+            if created_ns is None or created_ns > latest_ns:
+                self.unguarded_ns = forgotten.time_ns
         if self._result_bytes > retention.result_bytes:
             self._drop_results(retention.result_bytes)
 

@@ -27,6 +27,7 @@ from ....outbox.state.enqueued import default_id
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
+_RESENT_HEAD = _HEAD + b"\x94"  # In msgpack, this byte begins an array of four.
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
 SNAPSHOT_MAGIC = b"fpm"
@@ -64,6 +65,13 @@ class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
     """Empty if the proposal is not deduplicated."""
     retention: Retention | None
     command: bytes
+
+
+class Resent(Envelope, frozen=True):
+    """A proposal that its node sends again, because an earlier try had no answer. It needs ``RESENT_LEVEL``."""
+
+    after_index: int
+    """The log was committed up to here before the first try, so that try can only have a higher index."""
 
 
 class Delivery(Envelope, frozen=True):
@@ -121,6 +129,7 @@ class ApplyResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 _encoder = msgspec.msgpack.Encoder()
 _envelopes = msgspec.msgpack.Decoder(Envelope)
 _deliveries = msgspec.msgpack.Decoder(Delivery)
+_resent = msgspec.msgpack.Decoder(Resent)
 _forwarded = msgspec.msgpack.Decoder(tuple[bytes, list[str]])
 _results = msgspec.msgpack.Decoder(ApplyResult)
 
@@ -139,8 +148,17 @@ def decode_envelope(data: bytes) -> Envelope | None:
         return _envelopes.decode(data[4:])
     except (msgspec.DecodeError, UnicodeDecodeError):
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
-            return _deliveries.decode(data[4:])
+            return (_resent if is_resent(data) else _deliveries).decode(data[4:])
         return None
+
+
+def is_resent(entry: bytes) -> bool:
+    return entry.startswith(_RESENT_HEAD)
+
+
+def as_resent(entry: bytes, after_index: int) -> bytes:
+    first = _envelopes.decode(entry[4:])
+    return encode_envelope(Resent(first.operation_id, first.retention, first.command, after_index))
 
 
 _VERSION_HEAD = encode_envelope(Envelope("machine-version", None, bytes(4)))[:-4]

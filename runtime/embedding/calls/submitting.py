@@ -25,6 +25,7 @@ from ....base.errors import (
     TransportError,
     all_errors,
 )
+from ....base.levels import RESENT_LEVEL
 from ....base.logs import get_logger
 from ....outbox.requests import Answer, AnswerStatus, Wait
 from ....outbox.state.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
@@ -35,7 +36,7 @@ from ....transport.client.command import id_text
 from ....transport.client.uncertainty import after_unknown
 from ...connection import LocalConnection
 from ...node import Server
-from ..applying.envelope import APPLIED, Status, decode_result
+from ..applying.envelope import APPLIED, Status, as_resent, decode_result
 from ..codec import Codec
 from ..values import Applied
 from .deadlines import Deadlines
@@ -67,7 +68,7 @@ class Submissions:
         timeout_s: float,
     ) -> None:
         self.awaited = awaited
-        self._raft = server.loop.raft
+        self._raft, self._levels, self._id_window = server.loop.raft, server.levels, server.id_window
         self.clock, self.entropy = server.clock, server.directory.entropy
         self._connection = connection
         self._loop = loop
@@ -117,8 +118,8 @@ class Submissions:
     async def submit(self, command: Command, wait: Wait, timeout_s: float | None) -> Answer:
         data = encode(command)
         tries = _Tries(
-            here=lambda: self._connection.submit(data, int(wait)),
-            elsewhere=lambda left_s: self._client.submit(command, wait=wait, timeout_s=left_s),
+            here=lambda _: self._connection.submit(data, int(wait)),
+            elsewhere=lambda _, left_s: self._client.submit(command, wait=wait, timeout_s=left_s),
             operation_id=command.operation_id,
             repeats=False,  # The client already retries until the deadline.
             ordered=bool(command.lane) and wait is Wait.COMMITTED,
@@ -131,15 +132,17 @@ class Submissions:
         operation_id: str,
         results: Codec[R],
         timeout_s: float | None,
-        wrapped: Callable[[], bytes] | None = None,
+        wrapped: Callable[[bytes], bytes] | None = None,
     ) -> Applied[R]:
         """Propose ``data``, which contains ``operation_id``. Without an id, an unknown outcome is not retried.
 
-        ``wrapped()`` is the form to send to another node, which lets that node check the command's fields.
+        ``wrapped(data)`` is the form to send to another node, which lets that node check the command's fields.
         """
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
-        deadline, first = self._deadline(timeout_s), None
+        deadline, first, after_index = self._deadline(timeout_s), None, self._raft.commit_index
+        if operation_id and deadline > self._id_window.noted_until:
+            self._id_window.note_timeout(self._timeout_s if timeout_s is None else timeout_s)
         if self._raft.role is Role.LEADER and self._ended is None:  # The usual case needs nothing of the retries.
             first = self._connection.propose(data)
             key = self._deadlines.add(first, deadline)
@@ -152,21 +155,42 @@ class Submissions:
                     return applied_of(answer, results, self.awaited)
             finally:
                 self._deadlines.remove(key)
+        return await self._propose_until_answered(data, operation_id, results, wrapped, after_index, deadline, first)
+
+    async def _propose_until_answered(
+        self,
+        data: bytes,
+        operation_id: str,
+        results: Codec[R],
+        wrapped: Callable[[bytes], bytes] | None,
+        after_index: int,
+        deadline: float,
+        first: asyncio.Future[Answer] | None,
+    ) -> Applied[R]:
+        def entry(in_doubt: bool) -> bytes:
+            # An earlier try may have been applied, and its id forgotten since. The plain entry would then count as new.
+            return as_resent(data, after_index) if in_doubt and self._levels.level >= RESENT_LEVEL else data
+
         tries = _Tries(
-            here=lambda: self._connection.propose(data),
-            elsewhere=lambda left_s: self._forward(data, operation_id, wrapped, left_s),
+            here=lambda in_doubt: self._connection.propose(entry(in_doubt)),
+            elsewhere=lambda in_doubt, left_s: self._forward(entry(in_doubt), operation_id, wrapped, left_s),
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
-        return await self._retry(tries, lambda answer: applied_of(answer, results, self.awaited), deadline, first)
+        try:
+            return await self._retry(tries, lambda answer: applied_of(answer, results, self.awaited), deadline, first)
+        except OutcomeUnknown as error:
+            if isinstance(error.__cause__, OperationIdExpired):
+                error.next_step = "read the state before proposing it again, because its id may have been forgotten"
+            raise
 
     async def _forward(
-        self, data: bytes, operation_id: str, wrapped: Callable[[], bytes] | None, timeout_s: float
+        self, data: bytes, operation_id: str, wrapped: Callable[[bytes], bytes] | None, timeout_s: float
     ) -> Answer:
         deadline = self._loop.time() + timeout_s
         if wrapped is not None:
             try:
-                answer = await self._client._propose(wrapped(), operation_id, timeout_s)
+                answer = await self._client._propose(wrapped(data), operation_id, timeout_s)
                 # Before 0.3.0 a leader appended what it did not understand, and every node then ignored it.
                 if decode_result(answer.result).status != Status.INVALID:
                     return answer
@@ -194,7 +218,7 @@ class Submissions:
                 raise unknown or self._ended
             try:
                 if first is not None or (self._raft.role is Role.LEADER and not tries.ordered):
-                    sent, first = first or tries.here(), None
+                    sent, first = first or tries.here(unknown is not None), None
                     answer = await self._here(tries, sent, deadline)
                     if answer.status == AnswerStatus.DONE:
                         return read(answer)
@@ -202,7 +226,7 @@ class Submissions:
                         unknown = tries.unknown(answer.detail or answer.code)
                         if not tries.operation_id or answer.state == CommandState.IN_DOUBT:
                             raise unknown
-                return read(await tries.elsewhere(max(deadline - self._loop.time(), 0.001)))
+                return read(await tries.elsewhere(unknown is not None, max(deadline - self._loop.time(), 0.001)))
             except OutcomeUnknown as error:
                 if not tries.repeats or self._loop.time() >= deadline:
                     raise
@@ -234,9 +258,10 @@ class Submissions:
 
 @dataclass(slots=True, kw_only=True)
 class _Tries:
-    here: Callable[[], asyncio.Future[Answer]]
-    elsewhere: Callable[[float], Awaitable[Answer]]
-    """Sends the request to the leader on another node. The argument is a timeout in seconds."""
+    here: Callable[[bool], asyncio.Future[Answer]]
+    """The argument says whether an earlier try may have been executed."""
+    elsewhere: Callable[[bool, float], Awaitable[Answer]]
+    """Sends the request to the leader on another node. The second argument is a timeout in seconds."""
     operation_id: str
     repeats: bool
     """Whether to retry after an unknown outcome."""

@@ -23,7 +23,7 @@ from ....raft.node.observers import LoopObserver
 from ....raft.node.waiters.proposals import ProposalSink
 from ....storage.directory.identity import DataDirectory
 from ...ports import PeerNetwork
-from ..applying.envelope import decode_envelope, encode_version
+from ..applying.envelope import decode_envelope, encode_version, is_resent
 from ..applying.features import common
 from ..hosts.staging import Staging
 from .docket import Docket
@@ -101,6 +101,8 @@ class ProgramGate(LoopObserver):
         if self._loop.raft.role is not Role.LEADER:
             return True
         if (admitted := self._docket.record.admitted) is None and not self._is_settled_without_record():
+            return False
+        if admitted is None and is_resent(proposal):  # A member of release 0.6.0 would ignore the entry.
             return False
         if self._lacking[0] is not admitted or self._lacking[1] != self._peers.handshakes:
             self._lacking = admitted, self._peers.handshakes, self._lacking_features(admitted)

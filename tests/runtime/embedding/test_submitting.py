@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,6 +17,7 @@ from fencepost.base.errors import (
     OperationIdReused,
     OutcomeUnknown,
 )
+from fencepost.base.levels import RESENT_LEVEL
 from fencepost.base.principal import PermissionDenied
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.raft.core.events import Role
@@ -51,9 +53,11 @@ class OthersThatRefuse:
 
 
 async def proposed(second: FencepostError) -> object:
-    raft = SimpleNamespace(role=Role.LEADER)
+    raft = SimpleNamespace(role=Role.LEADER, commit_index=1)
     composed: Any = SimpleNamespace(
         clock=None,
+        levels=SimpleNamespace(level=RESENT_LEVEL - 1),
+        id_window=SimpleNamespace(noted_until=math.inf),
         directory=SimpleNamespace(entropy=None),
         loop=SimpleNamespace(raft=raft),
         client=lambda: OthersThatRefuse(second),
