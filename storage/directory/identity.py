@@ -288,7 +288,8 @@ def _refuse_empty(disk: Disk, root: Path) -> None:
     if read_optional(disk, root / IDENTITY) is None:
         raise DirectoryEmpty(
             f"{root} holds no node's data, and cluster.bootstrap is false",
-            next_step="for a new cluster, run `fencepost node init`; otherwise fencepost explain DIRECTORY_EMPTY",
+            next_step="for a new cluster, run `fencepost node init`, or start an embedded node once with "
+            "bootstrap=True; otherwise fencepost explain DIRECTORY_EMPTY",
         )
 
 

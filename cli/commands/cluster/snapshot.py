@@ -224,6 +224,11 @@ def _tally(counts: dict[str, int]) -> str:
 
 # -- restore ----------------------------------------------------------------------------------------
 
+_WITH_MACHINE = (
+    "The backup has a state machine, so only your own program can run this node. If the machine keeps files, such as "
+    "an SQLite database and its side files, move them away first."
+)
+
 
 @subcommand(
     examples=(
@@ -264,7 +269,8 @@ def restore(
                 f"the cluster has the members {', '.join(configuration.members)}; nothing was written",
                 next_step="say whose directory this is with --node ID",
             )
-    inherited = restore_warnings(read_contents(verified_backup(disk, found), found.label.snapshot.last_index)[0])
+    outbox, application = read_contents(verified_backup(disk, found), found.label.snapshot.last_index)
+    inherited = restore_warnings(outbox)
     for warning in inherited.lines:
         session.render.warning(warning)
     made = restore_directory(
@@ -303,6 +309,8 @@ def restore(
     if others:
         footer = ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
         footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
+    if application.summary:
+        footer.append(_WITH_MACHINE)
     if drill:
         footer.append("The drill uses no resource or source until you name it:  fencepost cluster allow NAME...")
     session.render.show("SnapshotRestore", body, columns, footer=footer)

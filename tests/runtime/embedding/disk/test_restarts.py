@@ -168,7 +168,8 @@ async def test_a_backup_restores_the_state_and_its_ids_but_never_over_the_old_fi
     assert "SNAPSHOT_FAILED" in offline.stderr
     assert not (tmp_path / "offline").exists()
     shutil.rmtree(directory)
-    assert (await asyncio.to_thread(run, "snapshot", "restore", backup, directory)).exit_code == 0
+    restored = await asyncio.to_thread(run, "snapshot", "restore", backup, directory)
+    assert (restored.exit_code, "move them away first" in " ".join(restored.stdout.split())) == (0, True)
     with pytest.raises(StorageError, match="is of a state machine on disk"):
         await Node(cluster.settings_of("n1"), Counters()).__aenter__()
     with pytest.raises(StateMismatch, match="belongs to incarnation 1"):
