@@ -30,6 +30,7 @@ from ....transport.client.api import Client
 from ...app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option
 from ...output import Column, Columns, NotPromoted
 from ..completers import learner_names, member_names
+from ..health.cluster_view import members_in
 from ..health.survey import GLANCE_S, STATUS_TIMEOUT_S, survey
 
 CHANGE_TIMEOUT_S = 60.0
@@ -56,7 +57,6 @@ _CHANGE_COLUMNS = (
 @subcommand(
     "list",
     examples=("fencepost member list", "fencepost member list --stale -o json"),
-    short_help="List the members and their progress.",
     help="List the members and their progress, as the leader sees it. BEHIND is the lag in entries, and LAST HEARD "
     "the age of the member's last answer.",
 )
@@ -127,9 +127,10 @@ def refusal_text(node: str) -> str:
 def refused_members(session: Session) -> list[str]:
     """The members that seem to be down only because the leader refuses them."""
     try:
-        return list(session.run(lambda client: client.ask(GetStatus(), timeout_s=STATUS_TIMEOUT_S)).history.conflicts)
+        status = session.run(lambda client: client.ask(GetStatus(), timeout_s=STATUS_TIMEOUT_S))
     except FencepostError:  # They only explain a result that the command already has.
         return []
+    return [node for node in members_in(status) if node in status.history.conflicts]
 
 
 def refused_among(session: Session, members: Sequence[Member]) -> list[str]:
@@ -178,7 +179,6 @@ def _tolerance_text(configuration: Membership, silent: Sequence[str]) -> str:
 
 @subcommand(
     examples=("fencepost member add n4 127.0.0.1:7004", "fencepost member add n5 127.0.0.1:7005 --learner"),
-    short_help="Add a node to the cluster.",
     help="Add a node as a learner, which receives the log but does not vote, and promote it once it has caught up. "
     "HOST:PORT is its peer address. `fencepost member config` writes its configuration file. A node that never "
     "starts stays a learner and does not affect the quorum.",
@@ -220,7 +220,6 @@ def check_new_node(node: str, address: str) -> None:
 
 @subcommand(
     examples=("fencepost member promote n4", "fencepost member promote n4 --timeout 5m"),
-    short_help="Make a learner a voter.",
     help="Make a learner a voter. Waits up to --timeout (default 60s) for it to catch up.",
 )
 @click.argument("node", shell_complete=learner_names)
@@ -235,7 +234,6 @@ def promote(session: Session, node: str, dry_run: bool) -> None:
 
 @subcommand(
     examples=("fencepost member remove n2 --dry-run", "fencepost member remove n2 --yes"),
-    short_help="Remove a node permanently.",
     help="Remove a node permanently: its id cannot be reused. Shows the consequences and asks first. A leader "
     "transfers leadership before it is removed. Stop the node's process afterwards.",
 )

@@ -62,11 +62,10 @@ def _show(
 
 @subcommand(
     examples=("fencepost check live", "fencepost check live -o json"),
-    short_help="Whether every member answers.",
     help="Check that every member answers. With a single endpoint, only that node is checked, as a liveness probe "
     "needs. A node without a quorum still passes, because restarting it would not help. An endpoint that belongs to no "
     "member is marked as left over, and passes. So does a member that is not among the endpoints and cannot be reached "
-    "from here, while the others are in contact with it. Exit code 8 if one does not answer, 3 if none does.",
+    "from here, while the others still hear from it. Exit code 8 if one does not answer, 3 if none does.",
 )
 def live(session: Session) -> None:
     view = view_of(session, probing=True)
@@ -89,7 +88,6 @@ def _live_row(node: NodeView) -> Row:
 
 @subcommand(
     examples=("fencepost check ready", "fencepost check ready --timeout 1s -o json"),
-    short_help="Whether commands are being executed.",
     help="Check that the leader is confirmed and every required resource is active. Optional resources are shown but "
     "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
 )
@@ -106,7 +104,6 @@ def ready(session: Session) -> None:
 
 @subcommand(
     examples=("fencepost check health --strict", "fencepost check health ledger --allow degraded --allow paused"),
-    short_help="Whether work gets done.",
     help="Check the health of the named resources and sources, or of everything. Exit code 8 if one is not ok, 4 if "
     "there is no leader. Due work that has not advanced for outbox.stall_after counts as degraded, and so does a "
     "resource or source that has lost its definition. Without --strict, whatever waits for a person is shown, but "
@@ -152,7 +149,6 @@ def _is_starting(status: Status) -> bool:
 
 @subcommand(
     examples=("fencepost check lag", "fencepost check lag --entries 100 -o json"),
-    short_help="Whether every member keeps up.",
     help="Check replication lag as the leader sees it. Exit code 8 if a member is more than --entries behind, or has "
     f"not answered for {SILENT_S:g} s.",
 )
@@ -188,7 +184,6 @@ def _last_contact(member: Member) -> str:
 
 @subcommand(
     examples=("fencepost check quorum-critical n3", "fencepost check quorum-critical n3 -o json"),
-    short_help="Whether the cluster can spare a node.",
     help="Check that NODE can be stopped without losing the majority. A voter that has not answered the leader for "
     f"{SILENT_S:g} s does not count. Exit code 8 if NODE is needed.",
 )
@@ -223,7 +218,6 @@ def quorum_critical(session: Session, node: str) -> None:
 
 @subcommand(
     examples=("fencepost check fences", "fencepost check fences -o json"),
-    short_help="Whether every fence has the leader's token.",
     help="Check that the token stored in each resource equals the leader's. A lower one admits a deposed leader; a "
     "higher one refuses this leader. Exit code 8 if one differs or cannot be read.",
 )

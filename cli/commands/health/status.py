@@ -37,7 +37,6 @@ _COLUMNS = (
 
 @subcommand(
     examples=("fencepost status", "fencepost status -o json"),
-    short_help="Show the nodes, the leader and the health of resources.",
     help="Show the members, the leader, the health of resources and sources, blocked lanes and warnings. An endpoint "
     "that belongs to no member is marked as left over. DATA is the size of a node's log, snapshots and archive, and of "
     "the files of its SqliteMachine. A leader is confirmed if it answers and either a majority of voters "

@@ -31,7 +31,6 @@ Probe = Callable[[Client, Look], Awaitable[tuple[bool, str]]]
 
 @subcommand(
     examples=("fencepost wait --for ready --timeout 30s", "fencepost wait --for command=order-1001:done"),
-    short_help="Wait until the cluster or a command is ready.",
     help="""Wait until a condition holds.
 
 \b
