@@ -1,4 +1,4 @@
-"""The arguments and exceptions of Python handlers (docs/lifecycle.md)."""
+"""The arguments and exceptions of Python handlers (docs/handlers.md)."""
 
 from __future__ import annotations
 

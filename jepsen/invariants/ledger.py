@@ -42,7 +42,7 @@ class Ledger:
         """Ids for which a redo of a lost effect was committed."""
         self.unknowable: set[str] = set()
         """The ids of commands whose state in the cluster may be wrong, because a restore or forced recovery lost log
-        entries about them (docs/backup.md).
+        entries about them (docs/reference/going-back.md).
         """
         self.endings_kept_to = 0
         """After a restore: the backup or the source holds every ending up to this index of the lost log."""

@@ -1,4 +1,4 @@
-"""Follow-up commands: one for each ending of a command whose effect has ``on_end`` (docs/lifecycle.md).
+"""Follow-up commands: one for each ending of a command whose effect has ``on_end`` (docs/reference/lifecycle.md).
 
 A follow-up is created by the entry that ends its command. It cannot take that entry's index, because one entry ends
 many commands, and everything from the archive to the resources' ledgers needs one index per command. So it waits in a

@@ -1,4 +1,4 @@
-"""Timestamps in operation ids (docs/guarantees.md)."""
+"""Timestamps in operation ids (docs/reference/clocks.md)."""
 
 from __future__ import annotations
 

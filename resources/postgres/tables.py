@@ -10,7 +10,7 @@ from .server import SERVER
 
 
 class Dedupe(StrEnum):
-    """How a repeated command is recognised (docs/resources/postgres.md)."""
+    """How a repeated command is recognised (docs/reference/resources.md)."""
 
     TABLE = "table"
     """One row per command."""

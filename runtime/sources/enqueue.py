@@ -52,7 +52,7 @@ def enqueue(
     if the table lacks a column that the command needs.
 
     In a state machine, pass the :class:`ApplyContext` as ``connection``. An invalid command then raises nothing, and
-    becomes a dead letter (docs/machine-effects.md).
+    becomes a dead letter (docs/reference/embedding.md).
     """
     if isinstance(connection, ApplyContext):
         return add_command(connection, resource, effect, _as_json, payload, id, lane, not_before, deadline, metadata)

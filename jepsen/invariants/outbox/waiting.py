@@ -251,7 +251,7 @@ def _failed_ns(command: CommandRecord) -> int:
 
 
 def _waits_to_run_apart(leader: SimNode, command: CommandRecord) -> bool:
-    """Whether the command was interrupted twice, and another such command is running (docs/lifecycle.md)."""
+    """Whether the command was interrupted twice, and another such command is running (docs/reference/lifecycle.md)."""
     others = (each for pending in leader.machine.pending.values() for each in pending.values())
     return command.lost_attempts >= 2 and any(
         each.lost_attempts >= 2 and each.state is CommandState.DISPATCHED and each.token == leader.effects.token

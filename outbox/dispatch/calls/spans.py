@@ -1,4 +1,4 @@
-"""One OpenTelemetry span for each attempt of a command that has a trace context (docs/metadata.md)."""
+"""One OpenTelemetry span for each attempt of a command that has a trace context (docs/reference/lifecycle.md)."""
 
 from __future__ import annotations
 
