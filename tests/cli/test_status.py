@@ -278,6 +278,13 @@ def test_retention_is_shown_in_one_line(
     assert f"commands: 1,234 remembered, 5 forgotten; retention {said}" in capsys.readouterr().out.splitlines()
 
 
+def test_retention_is_not_called_unlimited_before_any_leader_has_set_it(
+    node: MakeStatus, capsys: pytest.CaptureFixture[str]
+) -> None:
+    show(Renderer(), ClusterView({"n1:1": node("n1", "follower", 0, "", outbox=outbox(operations=0, forgotten=0))}))
+    assert "retention" not in capsys.readouterr().out
+
+
 def test_differing_retention_settings_are_a_warning(node: MakeStatus) -> None:
     def wants(name: str, window_ns: int, ended_max: int) -> Status:
         return node(name, "follower", 7, "n1", retention_wanted={"window_ns": window_ns, "ended_max": ended_max})

@@ -155,7 +155,8 @@ def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
     yield from notes.endpoint_lines(view)
     if last := _last_election(nodes):
         yield f"last election: {last.node} in term {last.token.term}: {notes.stages_text(last)}"
-    if outbox := _outbox(nodes):
+    # Until a leader has written the retention to the log, it would look unlimited.
+    if (outbox := _outbox(nodes)) and (leader or outbox.operations or outbox.forgotten):
         retention = retention_text(outbox.retention_ns, outbox.retention_count)
         yield f"commands: {outbox.operations:,} remembered, {outbox.forgotten:,} forgotten; retention {retention}"
     yield from level_lines(newest) if leader else ()
