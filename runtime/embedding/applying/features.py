@@ -1,4 +1,4 @@
-"""What a program's command type can express, so that the log admits only what every member decodes without loss.
+"""What a program's type of proposal can express, so that the log admits only what every member decodes without loss.
 
 A *feature* is a kind, a field, or a value of an enum or literal. Its name is a path: ``<'Pay'>.items[].fee``.
 Members exchange only hashes of the names, so the spelling of a name and its hash must never change.
@@ -7,7 +7,7 @@ Two sorts of hashes stand beside those of the features. A *wildcard* says in whi
 example as a dict. It counts if one member has it, and exempts what other programs have there in another form. A
 *condition*, such as "this place takes only the listed values", counts if all members have it.
 
-Where features cannot tell, a command is admitted. So nothing is checked beneath a place that two members read in
+Where features cannot tell, a proposal is admitted. So nothing is checked beneath a place that two members read in
 different forms, nor is a changed scalar type noticed.
 """
 
@@ -75,7 +75,7 @@ class _Feature:
 
 @dataclass(slots=True)
 class _Place:
-    """What one position in a command can hold, with the names of its features."""
+    """What one position in a proposal can hold, with the names of its features."""
 
     values: dict[object, str] = field(default_factory=dict)
     records: list[tuple[Record, str | None, dict[object, _Field]]] = field(default_factory=list)
@@ -128,7 +128,7 @@ class Features:
             with suppress(_TooLargeError, RecursionError):
                 self._root = self._learn(codec.fields.root, _Path())
         self.known: tuple[int, ...] = tuple(sorted(self._hashes)) if self._root else ()
-        """The sorted 32-bit hashes. Empty for a custom codec, an untyped command, and above ``FEATURES_MAX``."""
+        """The sorted 32-bit hashes. Empty for a custom codec, an untyped proposal, and above ``FEATURES_MAX``."""
 
     def lacking(self, admitted: Sequence[int]) -> frozenset[str]:
         """The names that ``admitted``, a result of :func:`common`, does not allow. Pass them all to :meth:`used`."""
@@ -146,7 +146,7 @@ class Features:
         return frozenset(names)
 
     def used(self, data: bytes, among: frozenset[str]) -> list[str]:
-        """The features in ``among`` that the encoded command uses, the outer ones first.
+        """The features in ``among`` that the encoded proposal uses, the outer ones first.
 
         A field that holds its default is not used, unless the members that lack it would fail instead of dropping it.
         """
