@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from fencepost import OutcomeUnknown, Wait
+from fencepost.cli.commands.health.cluster_view import ClusterView
 from fencepost.cli.commands.health.status_notes import warnings
 from fencepost.storage import disk
 from fencepost.storage.log import sync_times
@@ -33,7 +34,8 @@ async def test_slow_syncs_show_in_status_and_metrics(tmp_path, monkeypatch):
         await submit(http, "a", wait="done")
         status, metrics = await client.status(), (await http.get("metrics")).text
     assert status.disk.sync_ms > 0
-    assert any(each.startswith("n1 has a slow disk: a sync of its log takes") for each in warnings({"": status}))
+    said = warnings(ClusterView({"n1:1": status}))
+    assert any(each.startswith("n1 has a slow disk: a sync of its log takes") for each in said)
     assert "fencepost_disk_slow 1.0" in metrics
     assert "fencepost_log_sync_seconds_count 0" not in metrics
     assert "fencepost_log_sync_seconds_count" in metrics
