@@ -29,6 +29,7 @@ from ..api.status import Check, Disk, Peer, RetentionWanted, Timing
 from ..base.errors import NotLeader
 from ..base.levels import SCOPES_LEVEL
 from ..base.logs import get_logger
+from ..base.token import FIRST_INCARNATION
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
 from ..outbox.capabilities import Capabilities
@@ -163,7 +164,10 @@ class WiredNode:
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)
         loop.turn_away = self.transport.turn_away
-        self.peers = PeerAddresses(self.raft, settings.peers, self.transport.set_peers, lambda: self.drill.is_on)
+        alone = (directory.incarnation, directory.voters) == (FIRST_INCARNATION, (directory.node_id,))
+        self.peers = PeerAddresses(
+            self.raft, settings.peers, self.transport.set_peers, lambda: self.drill.is_on, was_founded_alone=alone
+        )
         self.peers.warn()
         self.peers.follow()
         self.entries = loop.entries = LogReader(store=self.log_store, runner=ports.runner("entries"), loop=loop)
@@ -234,7 +238,7 @@ class WiredNode:
             self.effects,
             self.sources,
             history=self.history.status,
-            peers=lambda: self.settings.peers,
+            strangers=self.peers.strangers,
             cluster_id=directory.cluster_id,
             admission=self.service.admission,
             nodes=nodes,

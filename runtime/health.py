@@ -53,7 +53,7 @@ class HealthMonitor(LoopObserver):
         sources: SourceCoordinator,
         *,
         history: Callable[[], HistoryStatus],
-        peers: Callable[[], Iterable[str]],
+        strangers: Callable[[], Iterable[str]],
         cluster_id: str,
         admission: Admission,
         nodes: NodeWatch,
@@ -68,7 +68,7 @@ class HealthMonitor(LoopObserver):
         self._effects = effects
         self._sources = sources
         self._history = history
-        self._peers = peers
+        self._strangers = strangers
         self._court = court
         self._admission = admission
         self._nodes = nodes
@@ -128,9 +128,8 @@ class HealthMonitor(LoopObserver):
             disagreements=[astuple(each) for each in messages.disagreements()],
             lost_effects=messages.lost_effects(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
+            strangers=sorted(self._strangers()),
         )
-        if (configuration := loop.raft.configuration).members == (loop.raft.node_id,):
-            facts.lone_peers = sorted({*self._peers()} - {loop.raft.node_id, *configuration.retired})
         self._nodes.add_to(facts)
         if (court := self._court) is not None:
             facts.stalled_nodes = {node: report.reason for node, report in sorted(court.stalls.reports().items())}

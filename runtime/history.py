@@ -35,7 +35,6 @@ class HistoryKeeper:
             excluded=directory.identity.excluded,
             met=directory.known_instances(),
             first_founder=directory.incarnation == FIRST_INCARNATION and bool(directory.voters),
-            first_run=directory.boot == 1,
             configuration=lambda: loop.raft.configuration,
             has_log=lambda: loop.raft.log.last_index > 0,
             now_ns=loop.now,

@@ -25,6 +25,9 @@ class PeerAddresses(LoopObserver):
     in the log. A joining node dials the peers in its configuration file.
 
     A drill dials only the addresses in its log, because its files may be copies of those of the living nodes.
+
+    A node that ``was_founded_alone``, and is still the only member, also dials the peers that its file has gained. They
+    may have run alone too, and nothing else would reveal that there are several clusters.
     """
 
     def __init__(
@@ -33,7 +36,10 @@ class PeerAddresses(LoopObserver):
         configured: Mapping[str, str],
         set_peers: Callable[..., None],
         is_drill: Callable[[], bool] = lambda: False,
+        *,
+        was_founded_alone: bool = False,
     ) -> None:
+        self._was_founded_alone = was_founded_alone
         self._is_drill = is_drill
         self._raft = raft
         self._configured = dict(configured)
@@ -61,6 +67,13 @@ class PeerAddresses(LoopObserver):
         found = {node: configured.get(node) or configuration.address(node) for node in wanted}
         return {node: address for node, address in found.items() if address and node != self._raft.node_id}
 
+    def strangers(self) -> dict[str, str]:
+        """The peers in the file of a node that was founded alone, while it is the only member."""
+        configuration, node_id = self._raft.configuration, self._raft.node_id
+        if not self._was_founded_alone or configuration.members != (node_id,):
+            return {}
+        return {node: at for node, at in self._configured.items() if node not in (node_id, *configuration.retired)}
+
     def warn(self) -> None:
         """Log the differences between the file and the membership."""
         configuration, node_id = self._raft.configuration, self._raft.node_id
@@ -86,7 +99,8 @@ class PeerAddresses(LoopObserver):
         self._departing = tuple(raft.departing)
         self._awaited_index = raft.configuration_index if raft.configuration_index > raft.commit_index else 0
         retired = frozenset(raft.committed_configuration().retired) - set(self._departing)
-        told = ({} if raft.excluded else self.current(), retired, dict(raft.configuration.addresses))
+        dialled = {} if raft.excluded else self.strangers() | self.current()
+        told = (dialled, retired, dict(raft.configuration.addresses))
         if told != self._told:
             self._told = told
             self._set_peers(told[0], retired=retired, recorded=told[2])

@@ -211,8 +211,8 @@ class Facts:
     machine_version: int = 1
     history_conflicts: Mapping[str, str] = field(default_factory=dict)
     """The reason why a node's history is not the cluster's, by node."""
-    lone_peers: Sequence[str] = ()
-    """The peers in the settings of a cluster's only member, apart from those that it has removed."""
+    strangers: Sequence[str] = ()
+    """The peers in the settings of a node that was founded alone, while it is the only member."""
     nodes: Sequence[NodeFacts] = ()
     members: Mapping[str, MemberFacts] = field(default_factory=dict)
     clocks: Clocks | None = None

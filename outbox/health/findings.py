@@ -142,8 +142,8 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
     found = partial(Finding, "cluster", facts.cluster_id)
     for node, reason in facts.stalled_nodes.items():
         yield found(Severity.DEGRADED, "node-stalled", f"{node} is stalled: {reason}", "fencepost status")
-    if facts.lone_peers:
-        message = f"it has only one member: naming {', '.join(facts.lone_peers)} as peers adds no members"
+    if facts.strangers:
+        message = f"it has only one member: naming {', '.join(facts.strangers)} as peers adds no members"
         yield found(Severity.NOTICE, "peers-not-members", message, "fencepost explain CLUSTER_EXISTS")
     rivals = {node: reason for each in facts.nodes for node, reason in each.rivals.items()}
     for node, reason in {**rivals, **facts.history_conflicts}.items():

@@ -322,6 +322,7 @@ LIMITS = {
         ("transport.peers.link:PeerLimits.ping_s", "Silence on a link", "Pinged"),
         ("transport.peers.link:PeerLimits.missed_pings_max", "Consecutive missed pings", "Disconnected"),
         ("transport.peers.link:PeerLimits.backoff_most_s", "Delay before reconnecting", ""),
+        ("transport.wire.founders:NEW_FOR_NS", "Age at which a founding survives meeting an older one", "Both go on"),
         ("transport.wire.history:RIVAL_SILENCE_NS", "Silence of a second cluster of the same id", "No longer reported"),
     ],
     "Storage": [

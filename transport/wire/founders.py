@@ -4,9 +4,9 @@ A node that has run alone does not become a cluster by getting ``peers``, becaus
 other nodes would found a second cluster: they are a majority of their own list, and need no answer from it.
 
 So the older cluster refuses a *new* founder with :class:`ClusterExists`, and that founder stops for good. A founder is
-new while its log is empty, and also for the first run of its data directory, because the older node may have been down
-when the founders elected a leader. After that, programs may depend on either cluster, and only an operator can choose.
-Both clusters then go on, and report each other.
+new while its log is empty, and also for a short time after the founding, because the older node may have been down
+when the founders elected a leader. After that time or a restart, programs may depend on either cluster, and only an
+operator can choose. Both clusters then go on, and report each other.
 """
 
 from __future__ import annotations
@@ -18,6 +18,10 @@ from ...base.units import SECOND
 
 FOUNDING = "founding by "
 """How the origin of a founded cluster begins."""
+NEW_FOR_NS = 120 * SECOND
+"""For how long a founder stays new after the founding. A leftover directory that starts later cannot stop a cluster."""
+HAS_LOG = "; this node's own log may hold requests that were acknowledged, and that the older cluster lacks"
+"""The end of the reason if the founder's cluster has had a leader."""
 _FOUNDED_ON = " on "
 _EXISTS = "an older cluster of this id exists"
 _OTHER_PEERS = "this member was first started with other peers"
@@ -54,12 +58,13 @@ def gave_up(excluded: str) -> bool:
 
 def cluster_exists(founder: str, reason: str) -> ClusterExists:
     join = "join=True, or join = true under [cluster]"
-    if reason.endswith(_OTHER_PEERS):
+    if _OTHER_PEERS in reason:
         start = f"start it with the first voters as its peers or, if it was added later, with {join}"
     else:
         start = f"start it with {join}, and add it with `fencepost member add {founder} HOST:PORT` or add_member()"
+    first = "choose which cluster to keep; to keep the older one, " if reason.endswith(HAS_LOG) else ""
     return ClusterExists(
         reason,
-        next_step=f"move the data directory of {founder} away, and its machine's files if it has any; {start}; "
+        next_step=f"{first}move the data directory of {founder} away, and its machine's files if it has any; {start}; "
         "see:  fencepost explain CLUSTER_EXISTS",
     )

@@ -64,9 +64,9 @@ class History:
     """One node's origin, whether it is excluded, and the peers whose history differs.
 
     ``met`` are the peers that the data directory knows. ``first_founder`` says that it was made to found the first
-    incarnation, and ``first_run`` that it is open for the first time. ``configuration`` returns the current membership,
-    and ``has_log`` whether the node has any entry or snapshot. ``changed(disconnect)`` must store ``origin`` and
-    ``excluded`` durably and, with ``disconnect``, close all connections to peers.
+    incarnation. ``configuration`` returns the current membership, and ``has_log`` whether the node has any entry or
+    snapshot. ``changed(disconnect)`` must store ``origin`` and ``excluded`` durably and, with ``disconnect``, close all
+    connections to peers.
     """
 
     def __init__(
@@ -77,7 +77,6 @@ class History:
         excluded: str = "",
         met: Collection[str] = (),
         first_founder: bool = False,
-        first_run: bool = False,
         configuration: Callable[[], Configuration] = lambda: Configuration(()),
         has_log: Callable[[], bool] = lambda: True,
         now_ns: Callable[[], int] = lambda: 0,
@@ -92,7 +91,8 @@ class History:
         self._admitted_origins = {origin} - {""}
         self._accepted_by = set(met)
         self._first_founder = first_founder
-        self._first_run = first_run
+        self._new_until_ns: int | None = None
+        """Set if this process has learned of its cluster's founding, and did not find it in the data directory."""
         self._configuration = configuration
         self._has_log = has_log
         self._now_ns = now_ns
@@ -107,14 +107,14 @@ class History:
         return self.rivals() | {peer: self._conflicts[peer] for peer in members if peer in self._conflicts}
 
     def rivals(self) -> dict[str, str]:
-        """The nodes that are no members, but run a second cluster of this id which counts this node as a member."""
+        """The nodes that are no members, but run a second cluster of this id, and have this node as a peer."""
         since_ns = self._now_ns() - RIVAL_SILENCE_NS
         return {peer: reason for peer, (reason, heard_ns) in self._rivals.items() if heard_ns > since_ns}
 
     @property
     def is_new(self) -> bool:
         """Whether this node, if it is a founder, gives up when it meets an older cluster."""
-        return not self._has_log() or (self._first_run and self.origin.startswith(founders.FOUNDING))
+        return not self._has_log() or (self._new_until_ns is not None and self._now_ns() < self._new_until_ns)
 
     def check_founder(self, hello: Hello, own_digest: str) -> None:
         """Raise :class:`ClusterExists` if a new founder of another cluster dials, and this node's cluster is older."""
@@ -168,6 +168,8 @@ class History:
     def take_origin(self, origin: str) -> None:
         """Set the origin, also in place of one that was taken from a peer, and drop the peers that have another."""
         if origin != self.origin:
+            if not self.origin and origin.startswith(founders.FOUNDING):
+                self._new_until_ns = self._now_ns() + founders.NEW_FOR_NS
             self.origin = origin
             self._changed(bool(self._admitted_origins - {origin}))
 
@@ -209,7 +211,7 @@ class History:
             if isinstance(error, InstanceChanged):
                 self.disowned_by(peer)
             elif isinstance(error, ClusterExists):
-                self._exclude(error.message)
+                self._exclude(error.message + founders.HAS_LOG * self._has_log())
             elif isinstance(error, NotAMember):
                 self._exclude(f"{peer} says that it was removed from the cluster")
             elif isinstance(error, IncarnationMismatch) and self._first_founder:

@@ -10,6 +10,7 @@ from fencepost.jepsen.sim.node import peer_address
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.status import Severity
 from fencepost.raft.core.configuration import Change, ChangeKind
+from fencepost.transport.wire.founders import NEW_FOR_NS
 from fencepost.transport.wire.history import RIVAL_SILENCE_NS
 
 from .observers import SECOND
@@ -86,16 +87,32 @@ def test_founders_that_elected_a_leader_while_the_older_node_was_down_stop_when_
         restart(world, "n1")
         assert gave_up(world) == ["n2", "n3"]
         assert causes(world.node("n1"))["history-conflict"] is Severity.DEGRADED
+        restart(world, "n2")
+        assert "requests that were acknowledged" in world.hosts["n2"].refused.message
+        assert world.hosts["n2"].refused.next_step.startswith("choose which cluster to keep")
         for name in ("n2", "n3"):
             join(world, name)
         assert causes(world.elect()) == {}
 
 
-def test_two_established_clusters_both_fail_their_health_until_one_is_stopped():
+def test_nodes_that_each_ran_alone_fail_their_health_once_they_are_peers():
+    with older_cluster() as world:
+        world.first_members = ("n2",)
+        world.add_node("n2")
+        restart(world, "n2")
+        assert [causes(each).get("history-conflict") for each in world.up()] == [None] * 2
+        world.first_members = ("n1", "n2")
+        restart(world, "n1", "n2")
+        assert [causes(each).get("history-conflict") for each in world.up()] == [Severity.DEGRADED] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarted", [False, True])
+def test_two_established_clusters_both_fail_their_health_until_one_is_stopped(restarted):
     with older_cluster() as world:
         world.kill("n1")
         found(world, ("n1", "n2", "n3"), "n2", "n3")
-        restart(world, "n2", "n3")
+        restart(world, "n2", "n3") if restarted else world.run_for(NEW_FOR_NS)
         restart(world, "n1")
         world.run_for(2 * RIVAL_SILENCE_NS)
         assert [causes(each)["history-conflict"] for each in leaders(world)] == [Severity.DEGRADED] * 2
