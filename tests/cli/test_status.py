@@ -278,10 +278,10 @@ def test_retention_is_shown_in_one_line(
     assert f"commands: 1,234 remembered, 5 forgotten; retention {said}" in capsys.readouterr().out.splitlines()
 
 
-def test_retention_is_not_called_unlimited_before_any_leader_has_set_it(
+def test_retention_is_not_called_unlimited_before_the_log_has_one(
     node: MakeStatus, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    show(Renderer(), ClusterView({"n1:1": node("n1", "follower", 0, "", outbox=outbox(operations=0, forgotten=0))}))
+    show(Renderer(), ClusterView({"n1:1": node("n1", "leader", 7, "n1", outbox=outbox(operations=0, forgotten=0))}))
     assert "retention" not in capsys.readouterr().out
 
 

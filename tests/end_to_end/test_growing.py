@@ -75,7 +75,7 @@ async def test_servers_that_founded_a_second_cluster(make_cluster):
         return ran.stdout
 
     async with asyncio.timeout(60):
-        assert "n2 has another history: it runs a second cluster" in await check("n1", 8)
+        assert "n2 has another history: n2 runs a second cluster" in await check("n1", 8)
         assert "n1 has another history" in await check("n2", 8)
     await cluster.stop("n2", "n3")
     for name in ("n2", "n3"):

@@ -187,7 +187,7 @@ class History:
             members = self._configuration().members
             if self._node_id not in members or peer in members:
                 return
-            reason = f"it runs a second cluster of this id, which comes from the {hello.origin}"
+            reason = f"{peer} runs a second cluster of this id, which comes from the {hello.origin}"
             rivals = self.rivals()
             if peer not in rivals:
                 _log.error("history_conflict", peer=peer, reason=reason, code=refusal.code, next_step=_NEXT_STEP)

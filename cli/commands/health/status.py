@@ -155,8 +155,8 @@ def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
     yield from notes.endpoint_lines(view)
     if last := _last_election(nodes):
         yield f"last election: {last.node} in term {last.token.term}: {notes.stages_text(last)}"
-    # Until a leader has written the retention to the log, it would look unlimited.
-    if (outbox := _outbox(nodes)) and (leader or outbox.operations or outbox.forgotten):
+    # A cluster without commands may not have its retention in the log yet, which would then look unlimited.
+    if (outbox := _outbox(nodes)) and (outbox.operations or outbox.retention_ns or outbox.retention_count):
         retention = retention_text(outbox.retention_ns, outbox.retention_count)
         yield f"commands: {outbox.operations:,} remembered, {outbox.forgotten:,} forgotten; retention {retention}"
     yield from level_lines(newest) if leader else ()
