@@ -49,6 +49,11 @@ def rows(*arguments, **options):
 # -- the view ---------------------------------------------------------------------------------------
 
 
+def test_the_order_does_not_depend_on_which_node_answered_first(two):
+    for answers in (two, dict(reversed(two.items()))):
+        assert [each.node_id for each in ClusterView(answers, ["n1:1", "n2:1"]).statuses] == ["n1", "n2"]
+
+
 def test_a_silent_endpoint_is_named_by_its_address_or_else_left_over(two):
     answers = {"old:1": REFUSED, "n3:1": FROZEN, **two}
     assert rows(answers) == ["old:1  left over", "n3:1 n3 member", "n1:1 n1 member", "n2:1 n2 member"]
@@ -151,7 +156,7 @@ def test_advice_starts_a_dead_voter_and_no_frozen_removed_or_foreign_node(node, 
     alone = node("n1", "candidate", 5, "", peers=peers("n2", "n3"))
     view = ClusterView({"n0:1": REFUSED, "n1:1": alone, "n2:1": FROZEN, "n3:1": REFUSED})
     assert way_to_a_leader(view, [tmp_path]) == (
-        "2 of the 3 voters must be up; look for a frozen process, a stopped machine or a cut network at: n2; "
+        "a majority needs 2 of the 3 voters; look for a frozen process, a stopped machine or a cut network at: n2; "
         f"start those that are down: n3. Start one:  fencepost node start --config {tmp_path}/d.toml"
     )
 

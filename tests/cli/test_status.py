@@ -108,7 +108,7 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
 @pytest.mark.parametrize(
     ("states", "members", "advice"),
     [
-        ("up down down", {}, r"2 of the 3 voters must be up; start those that are down: n2, n3"),
+        ("up down down", {}, r"a majority needs 2 of the 3 voters; start those that are down: n2, n3"),
         ("up up down", {}, r"a majority of the voters is up; if no election succeeds, check .*"),
         ("up up excluded", {}, r"a majority of the voters is up; .*"),
         ("up apart down", {}, r"the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"),
@@ -116,7 +116,7 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
         ("excluded down down", {}, r".*; those that are excluded do not count: n1; start those that are down: n2, n3"),
         ("up excluded excluded", {}, r"excluded voters \(n2, n3\) leave no majority; restart .* --dry-run"),
         ("down excluded excluded", {}, r".* leave no majority, even with those that are down \(n1\); .* --dry-run"),
-        ("up down excluded", {"voters": ["n1", "n2"]}, r"2 of the 2 voters must be up; .* down: n2"),
+        ("up down excluded", {"voters": ["n1", "n2"]}, r"a majority needs 2 of the 2 voters; .* down: n2"),
         ("up up excluded", {"outgoing": ["n1", "n3"]}, r"excluded voters \(n3\) leave no majority; .*"),
         ("up", {"voters": []}, r"the nodes that answer are not members; .*"),
     ],

@@ -170,8 +170,8 @@ async def without_majority(operator, dead, frozen, wiped, healthy):
     failed = {dead: "unreachable", frozen: "unreachable", wiped: "excluded", at["n5"]: "left over"}
     assert await operator.roles(4) == dict.fromkeys(healthy, "up") | failed
     advice = (
-        f"  3 of the 5 voters must be up; those that are excluded do not count: {wiped}; look for a frozen process, a "
-        f"stopped machine or a cut network at: {frozen}; start those that are down: {dead}. Start one:  "
+        f"  a majority needs 3 of the 5 voters; those that are excluded do not count: {wiped}; look for a frozen "
+        f"process, a stopped machine or a cut network at: {frozen}; start those that are down: {dead}. Start one:  "
         f"fencepost node start --config {dead}.toml"
     )
     for line in (

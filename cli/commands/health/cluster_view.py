@@ -74,9 +74,10 @@ class ClusterView:
         usual: Mapping[str, str] | None = None,
         guessed: bool = False,
     ) -> None:
-        self.answers = answers
         self._listed = {at: answers[at] for at in (answers if endpoints is None else endpoints) if at in answers}
-        found = [each for each in answers.values() if isinstance(each, Status)]
+        # What is printed must not depend on which node has answered first.
+        self.answers = {at: answers[at] for at in (*self._listed, *sorted(answers))}
+        found = [each for each in self.answers.values() if isinstance(each, Status)]
         clusters = [each.cluster_id for each in self._listed.values() if isinstance(each, Status)]
         self.cluster_id = max(clusters, key=clusters.count, default="")
         """The cluster to which most endpoints lead. A tie goes to the first."""

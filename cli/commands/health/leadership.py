@@ -169,7 +169,7 @@ def way_to_a_majority(view: ClusterView) -> str:
             "fencepost cluster recover --unsafe --data-dir DIR --dry-run"
         )
     hanging = [node for node in absent if hangs(view.of_member(node))]
-    steps = [f"{len(short[0]) // 2 + 1} of the {len(short[0])} voters must be up"]
+    steps = [f"a majority needs {len(short[0]) // 2 + 1} of the {len(short[0])} voters"]
     if excluded:
         steps.append(f"those that are excluded do not count: {excluded}")
     if hanging:
