@@ -66,7 +66,7 @@ def causes(node):
 def test_founders_stop_for_good_when_they_meet_a_node_that_ran_alone():
     with older_cluster() as world:
         found(world, ("n1", "n2", "n3"), "n2", "n3")
-        assert gave_up(world) == ["n2", "n3"]
+        assert (gave_up(world), causes(world.node("n1"))) == (["n2", "n3"], {})
         restart(world, "n1")
         assert causes(world.node("n1")) == {"peers-not-members": Severity.NOTICE}
         world.kill("n1")
@@ -121,6 +121,17 @@ def test_two_established_clusters_both_fail_their_health_until_one_is_stopped(re
         world.kill("n3")
         world.run_for(RIVAL_SILENCE_NS)
         assert "history-conflict" not in causes(world.node("n1"))
+
+
+def test_only_member_does_not_dial_a_peer_that_it_has_removed():
+    with older_cluster() as world:
+        world.add_node("n2")
+        join(world, "n2")
+        world.change_members(Change(ChangeKind.REMOVE, "n2"))
+        world.run_for(LONG)
+        world.first_members = ("n1", "n2")
+        restart(world, "n1")
+        assert (world.node("n1").transport.links(), causes(world.node("n1"))) == ({}, {})
 
 
 def test_leader_reports_a_second_cluster_that_only_a_follower_meets():

@@ -109,6 +109,7 @@ def test_wiped_nodes_do_not_found_the_first_incarnation_again():
         world.start("n1", after_ns=0)
         wipe(world, "n2", "n3")
         assert (excluded(world), world.elect().name) == (["n2", "n3"], "n1")
+        assert world.node("n1").transport.links() == {}, "the recovered node's settings still name the lost ones"
 
 
 def test_recovered_copy_of_one_node_does_not_exclude_the_others():
