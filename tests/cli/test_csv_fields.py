@@ -85,6 +85,7 @@ FORMATTED = (
     "12,50|$12.50|-$5|$-5|1,220.25|1.220,25 €|1.220.000|1\u202f220,25|1'220.50|1,22,000|(12.50)|$ (12.50)|12.50-"
 )
 FORMATTED += "|\u221212|12%|USD 12.50|12 kr|R$ 5,00|12,-| £7 |\uff11\uff12"
+# The next cells are meant to have full-width and other digits, which the linter calls ambiguous.
 FORMATTED += "|１２．５０|１，２２０|－５|￥１，２００|１２％|（１２）|▲1,200|١٢٫٥|١٬٢٢٠|१,२२,०००|\u200f12,50"  # noqa: RUF001
 OTHER = (
     "|12|-12.50|.5|01234|1e5|1,2,3|31.01.2027|2027-01-31|1/2|12:50|192.168.100.200|1.2.3|030 123 456|A12|$|12 Main St"
@@ -102,7 +103,7 @@ def test_a_plain_number_or_other_text_is_not(cell):
 
 
 ERRORS = "#DIV/0!|#N/A|#VALUE!|#REF!|#NAME?|#NUM!|#NULL!|#SPILL!|####|Err:502| #N/A |#WERT!|#NV|#NOM\u00a0?|#¡DIV/0!"
-ERRORS += "|#¿NOMBRE?|#N/D|#DEEL/0!|#ДЕЛ/0!|#Н/Д|Fehler:502|エラー:502"  # noqa: RUF001
+ERRORS += "|#¿NOMBRE?|#N/D|#DEEL/0!|#ДЕЛ/0!|#Н/Д|Fehler:502|エラー:502"  # noqa: RUF001 - Cyrillic on purpose
 
 
 def test_error_values_are_told_from_other_text():

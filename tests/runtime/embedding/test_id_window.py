@@ -66,6 +66,27 @@ async def test_own_retry_gets_the_first_result_while_the_id_is_remembered():
 
 
 @simulated
+async def test_own_retry_is_applied_if_the_first_try_was_lost_and_only_older_ids_are_forgotten():
+    async with Cluster(3, machine=Counters, retention=FEW) as cluster:
+        old = await cluster.leader()
+        await fill(cluster.nodes[old])
+        cluster.partition(old)
+        call = asyncio.create_task(cluster.nodes[old].propose(Add("once", 1), id="once"))
+        await pass_time(5)
+        assert not call.done()
+        cluster.heal()
+        assert ((await call).result, (await call).replayed) == (1, False)
+
+
+@simulated
+async def test_own_retry_gets_the_first_result_below_the_level_of_resent_entries(monkeypatch):
+    older = {"initial_level": RESENT_LEVEL - 1}
+    monkeypatch.setattr(assembly, "FeatureLevels", lambda *a, **k: FeatureLevels(*a, **k | older))
+    async with Cluster(3, machine=Counters, retention=FEW) as cluster:
+        assert (await lose_an_answer(cluster, FEW.ids - 1)).result().replayed
+
+
+@simulated
 async def test_a_resent_entry_stays_out_of_a_log_that_an_older_release_may_read(monkeypatch):
     older = {"initial_level": RESENT_LEVEL - 1}
     monkeypatch.setattr(assembly, "FeatureLevels", lambda *a, **k: FeatureLevels(*a, **k | older))
