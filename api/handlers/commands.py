@@ -122,7 +122,7 @@ class CommandCalls:
 
         self._leading()
         check_note(request.note)
-        if request.id in self.machine.commands or request.id in self.machine.follow_ups:
+        if request.id in self.machine.commands or request.id in self.machine.index_queue:
             self._cancel(request, reply)
             return
         try:
@@ -298,7 +298,7 @@ class CommandCalls:
         operation_id, note = request.id, request.note
         check_note(note)
         command = self.machine.commands.get(operation_id)
-        if command is None and operation_id in self.machine.follow_ups:
+        if command is None and operation_id in self.machine.index_queue:
             raise Busy(f"command {operation_id!r} has no log index yet: nothing was done", next_step="retry")
         if command is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")

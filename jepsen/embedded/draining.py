@@ -60,7 +60,7 @@ class Drain:
         if server.effects.acting is None or any(not (r.activation == "active" or r.last_error) for r in resources):
             self._busy.append("the node is claiming its resources")
             return False
-        is_applied = server.loop.applier.last_applied == last_index and not server.machine.follow_ups
+        is_applied = server.loop.applier.last_applied == last_index and not server.machine.index_queue
         await self._look_at_commands()
         if not self._busy:
             for name, table in tables.items():

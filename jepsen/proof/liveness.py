@@ -183,7 +183,7 @@ class Liveness:
 
     def _open_commands(self, leader: SimNode) -> str:
         """Describe one unfinished command, if any. Commands in doubt or in a blocked lane are ignored."""
-        if leader.machine.follow_ups:
+        if leader.machine.index_queue:
             return "follow-ups wait for their index"
         for resource, pending in leader.machine.pending.items():
             policy = self._world.resources[resource].spec.dispatch if resource in self._world.resources else None

@@ -102,11 +102,11 @@ class FollowUps:
     def enqueue(self) -> None:
         """Propose the entries for what waits in the queue, one round at a time."""
         machine = self._context.machine
-        if self._enqueuing or not machine.follow_ups:
+        if self._enqueuing or not machine.index_queue:
             return
         entries: list[OutboxEntry] = []
         size, previous, unkept_ns = 0, machine.placed, self._context.gate.unkept_from_ns()
-        for each in machine.follow_ups.values():
+        for each in machine.index_queue.values():
             if isinstance(each, FollowUp):
                 if each.time_ns >= unkept_ns and each.resource != MACHINE:
                     break
@@ -116,7 +116,7 @@ class FollowUps:
                 with suppress(FencepostError):  # Health reports it, unless this makes a new cluster raise its level.
                     self._context.require_level("enqueuing in apply", ENQUEUED_LEVEL)
                 break
-            elif each.cancels and entries and self._is_inherited(machine.follow_ups.get(each.id)):
+            elif each.cancels and entries and self._is_inherited(machine.index_queue.get(each.id)):
                 break  # The command may have run before a restore, and can be marked only once it has its index.
             else:
                 entries += self._entries_for(each, previous)
@@ -140,7 +140,7 @@ class FollowUps:
     @property
     def has_inherited(self) -> bool:
         """Whether anything from an earlier term waits in the queue."""
-        return self._is_inherited(next(iter(self._context.machine.follow_ups.values()), None))
+        return self._is_inherited(next(iter(self._context.machine.index_queue.values()), None))
 
     def _is_inherited(self, waiting: FollowUp | Enqueued | None) -> bool:
         return waiting is not None and waiting.term < self._token.term

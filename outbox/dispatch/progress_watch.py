@@ -116,7 +116,7 @@ class ProgressWatch(LoopObserver):
             if search.longest and (command := search.longest.command).state not in AT_REST:
                 waits[name] = Waiting(command, self._new_search(name).since_ns(command, now_ns))
         # A follow-up is among no resource's commands until the leader has given it a log index.
-        for each in islice(machine.follow_ups.values(), QUEUED_EXAMINED):
+        for each in islice(machine.index_queue.values(), QUEUED_EXAMINED):
             if each.time_ns > now_ns - self._stall_after_ns:
                 break
             # A machine's cancellations and repeats wait there too, and name commands that may not be waiting at all.

@@ -32,8 +32,8 @@ def default_id(index: int, time_ns: int, number: int) -> str:
 def add_enqueued(state: OutboxState, enqueued: Iterable[Enqueued]) -> None:
     for each in enqueued:
         # Only the first command under an id has to be found by that id. No id has a line break.
-        is_named = not each.cancels and each.id not in state.follow_ups
-        state.follow_ups[each.id if is_named else f"\n{each.index}:{each.number}"] = each
+        is_named = not each.cancels and each.id not in state.index_queue
+        state.index_queue[each.id if is_named else f"\n{each.index}:{each.number}"] = each
         state.unplaced.count(each, 1)
         state.hash_sum = sum_of(state.hash_sum + follow_up_hash(each))
 
@@ -70,7 +70,7 @@ def apply_place(state: OutboxState, entry: Entry, place: Place) -> SubmitResult 
 def _drop_placed(state: OutboxState) -> None:
     """Usually this is the queue's first item. A tool that reads the log without the machine has no such item."""
     placed = []
-    for key, each in state.follow_ups.items():
+    for key, each in state.index_queue.items():
         if type(each) is Enqueued:
             position = each.index, each.number
             if position <= state.placed:
@@ -78,7 +78,7 @@ def _drop_placed(state: OutboxState) -> None:
             if position >= state.placed:
                 break
     for key, each in placed:
-        del state.follow_ups[key]
+        del state.index_queue[key]
         state.unplaced.count(each, -1)
         state.hash_sum = sum_of(state.hash_sum - follow_up_hash(each))
 

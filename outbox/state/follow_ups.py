@@ -78,14 +78,14 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         )
         if previous and state.level >= IN_LANE_LEVEL:
             # The endings of one command must stay in order, even if ``on_end_in_lane`` has changed between them.
-            earlier_lane = (state.follow_ups.get(previous) or state.commands[previous]).lane
+            earlier_lane = (state.index_queue.get(previous) or state.commands[previous]).lane
             lane = earlier_lane or lane
             if awaited := state.newer_endings.get(_AWAITS + previous) if earlier_lane else previous:
                 state.newer_endings[_AWAITS + follow_up_id] = awaited
         elif command.lane and isinstance(on_end, OnEndInLane):
             lane = _shared_lane(command)
         follow_up = _report(command, follow_up_id, on_end.resource, on_end.effect, lane, entry.term)
-        state.follow_ups[follow_up.id] = follow_up
+        state.index_queue[follow_up.id] = follow_up
         state.hash_sum = sum_of(state.hash_sum + follow_up_hash(follow_up))
         if (loss := state.losses.by_id[Lost.ROW].get(command.operation_id)) and loss.status is LossStatus.OPEN:
             put_loss(state, replace(loss, number=state.losses.next_number, operation_id=follow_up.id))
@@ -155,7 +155,7 @@ def _previous_follow_up(state: OutboxState, command: CommandRecord) -> str:
 
 def _may_yet_be_delivered(state: OutboxState, follow_up_id: str) -> bool:
     known = state.commands.get(follow_up_id)
-    return follow_up_id in state.follow_ups or (known is not None and known.state is not CommandState.SUCCEEDED)
+    return follow_up_id in state.index_queue or (known is not None and known.state is not CommandState.SUCCEEDED)
 
 
 def awaited_ending(state: OutboxState, command: CommandRecord) -> str:
@@ -174,7 +174,7 @@ def overtaken_by(state: OutboxState, command: CommandRecord) -> str:
     been delivered.
     """
     newer_id = command.operation_id
-    while (newer_id := state.newer_endings.get(newer_id, "")) and newer_id not in state.follow_ups:
+    while (newer_id := state.newer_endings.get(newer_id, "")) and newer_id not in state.index_queue:
         newer = state.commands.get(newer_id)
         if newer is None or newer.state not in _UNDELIVERED or newer.maybe_applied:
             return newer_id
@@ -203,10 +203,10 @@ def enqueue_entry(follow_up: FollowUp) -> Enqueue:
 
 
 def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | None:
-    follow_up = next((each for each in state.follow_ups.values() if isinstance(each, FollowUp)), None)
+    follow_up = next((each for each in state.index_queue.values() if isinstance(each, FollowUp)), None)
     if follow_up is None or enqueue.follow_up_id not in ("", follow_up.id):
         return None
-    del state.follow_ups[follow_up.id]
+    del state.index_queue[follow_up.id]
     command = _command_of(state, follow_up, enqueue if enqueue.follow_up_id else enqueue_entry(follow_up), entry.index)
     while command.operation_id in state.commands:
         # The id is taken. Clients may no longer submit ids in the form of a follow-up's, but earlier versions allowed
@@ -239,7 +239,7 @@ def _command_of(state: OutboxState, follow_up: FollowUp, enqueue: Enqueue, index
 
 def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
     """The command with this id, for display. It may still wait for its index."""
-    follow_up = state.follow_ups.get(operation_id)
+    follow_up = state.index_queue.get(operation_id)
     if follow_up is None:
         return state.commands.get(operation_id)
     if isinstance(follow_up, Enqueued):

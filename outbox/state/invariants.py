@@ -27,7 +27,7 @@ def violations(state: OutboxState) -> Iterator[str]:
     yield from _index_violations(state, archived)
     yield from _archive_violations(state, archived)
     for loss in state.losses.by_number.values():
-        if loss.operation_id not in state.commands and loss.operation_id not in state.follow_ups:
+        if loss.operation_id not in state.commands and loss.operation_id not in state.index_queue:
             yield f"the loss of {loss.operation_id!r} has outlasted its command"
     for command in [*state.by_id.values(), *archived]:
         for what in _record_violations(state, command):
@@ -54,8 +54,8 @@ def _archive_violations(state: OutboxState, archived: list[CommandRecord]) -> It
 def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
     """Check that the lookup tables match the commands. Loading a snapshot rebuilds the tables from the commands."""
     in_order = list(state.by_id.values())
-    enqueued = [each for each in state.follow_ups.values() if isinstance(each, Enqueued)]
-    if state.level < FOLLOW_UPS_LEVEL and (state.on_end or len(state.follow_ups) > len(enqueued)):
+    enqueued = [each for each in state.index_queue.values() if isinstance(each, Enqueued)]
+    if state.level < FOLLOW_UPS_LEVEL and (state.on_end or len(state.index_queue) > len(enqueued)):
         yield "follow-ups below feature level 3"
     unplaced = Unplaced()
     for waiting in enqueued:

@@ -56,8 +56,8 @@ def apply_abandon(state: OutboxState, entry: Entry, abandon: Abandon) -> list[Co
         loss = state.losses.by_id[Lost.ROW].get(name)
         if loss is None or loss.status is not LossStatus.OPEN:
             continue
-        if isinstance(waiting := state.follow_ups.get(name), FollowUp):
-            del state.follow_ups[name]
+        if isinstance(waiting := state.index_queue.get(name), FollowUp):
+            del state.index_queue[name]
             state.hash_sum = sum_of(state.hash_sum - follow_up_hash(waiting))
             drop_loss(state, loss)
         else:

@@ -134,7 +134,7 @@ class CapturedChunks(Iterator[bytes]):
 
 def _level_chunks(state: OutboxState) -> Iterable[bytes]:
     """The chunks that the feature levels above 1 add between the head and the commands."""
-    follow_ups = starmap(_waiting_chunk, list(state.follow_ups.items()))
+    follow_ups = starmap(_waiting_chunk, list(state.index_queue.items()))
     if not state.compact:
         return follow_ups
     archive = state.archive
@@ -302,7 +302,7 @@ def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
         follow_up = msgspec.msgpack.decode(memoryview(chunk)[1:], type=FollowUp)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise _corrupt(f"a follow-up that cannot be decoded: {error}") from error
-    state.follow_ups[follow_up.id] = follow_up
+    state.index_queue[follow_up.id] = follow_up
 
 
 def _load_enqueued(state: OutboxState, chunk: bytes) -> None:
@@ -310,7 +310,7 @@ def _load_enqueued(state: OutboxState, chunk: bytes) -> None:
         key, enqueued = msgspec.msgpack.decode(memoryview(chunk)[1:], type=tuple[str, Enqueued])
     except (msgspec.DecodeError, UnicodeError) as error:
         raise _corrupt(f"a state machine's command that cannot be decoded: {error}") from error
-    state.follow_ups[key] = enqueued
+    state.index_queue[key] = enqueued
     state.unplaced.count(enqueued, 1)
 
 

@@ -131,7 +131,7 @@ class OutboxState:
         """The ``on_end`` definitions in force, by resource and effect."""
         self.incarnations: list[tuple[int, int]] = []
         """(log index, incarnation) of the first entry in which each incarnation recorded ``on_end`` definitions."""
-        self.follow_ups: OrderedDict[str, FollowUp | Enqueued] = OrderedDict()
+        self.index_queue: OrderedDict[str, FollowUp | Enqueued] = OrderedDict()
         """What waits for a log index, by id, oldest first: follow-ups, and what a state machine has enqueued."""
         self.unplaced = Unplaced()
         self.placed = (0, 0)

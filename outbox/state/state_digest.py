@@ -136,7 +136,7 @@ def other_hash_sum(state: OutboxState) -> int:
     total = sum([record_hash(activation) for activation in state.tokens.values()])
     total += sum([record_hash(election) for election in state.elections])
     total += sum([record_hash(activation) for activation in state.activations])
-    total += sum(map(follow_up_hash, state.follow_ups.values()))
+    total += sum(map(follow_up_hash, state.index_queue.values()))
     total += sum(map(record_hash, state.losses.by_number.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
     # The default retention adds nothing to the sum, so that sums stored before retention existed stay valid.

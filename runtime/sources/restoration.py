@@ -160,7 +160,7 @@ class Restoration:
         """Wait until the follow-ups of all endings so far have become commands."""
         await self.commit()
         machine, now_ns = self._machine, self._machine.cluster_time_ns
-        while (first := next(iter(machine.follow_ups.values()), None)) and first.time_ns <= now_ns:
+        while (first := next(iter(machine.index_queue.values()), None)) and first.time_ns <= now_ns:
             if isinstance(first, Enqueued) and machine.level < ENQUEUED_LEVEL:
                 return  # The queue stands still until the level is raised.
             await self.commit()

@@ -90,7 +90,7 @@ class Script:
             if isinstance(error, ProposalRejected) and not (is_forbidden or self._migration(number)):
                 return {REJECTED: repr(error.message)}
             raise StateMachineFaulty(f"{self.name(number)} raised {error!r}") from error
-        raise StateMachineFaulty(f"{self.name(number)} was applied, but {verdict.detail}")
+        raise StateMachineFaulty(f"{self.name(number)} was applied, but {verdict.reason}")
 
     def compare(self, expected: Trace, found: Trace, what: str) -> None:
         for number, values in found.items():

@@ -217,7 +217,7 @@ def _is_same_ending(one: Change, other: Change) -> bool:
 
 
 def _queue(machine: OutboxState) -> list[Enqueued]:
-    return [each for each in machine.follow_ups.values() if isinstance(each, Enqueued)]
+    return [each for each in machine.index_queue.values() if isinstance(each, Enqueued)]
 
 
 def _step_of(each: Enqueued) -> Step:

@@ -129,10 +129,10 @@ class OneFollowUp(Property):
         raise self.broken(f"entry {entry.index} is the place of {oldest}, and holds {placed}")
 
     def finished(self) -> None:
-        if self._replay is not None and self._replay.machine.follow_ups:
-            raise self.broken(f"follow-ups never got an index: {list(self._replay.machine.follow_ups)}")
+        if self._replay is not None and self._replay.machine.index_queue:
+            raise self.broken(f"follow-ups never got an index: {list(self._replay.machine.index_queue)}")
 
 
 def _waiting(replay: Replay) -> list[FollowUp]:
     """The follow-ups in the queue. ``ExactCommands`` checks the rest of it."""
-    return [each for each in replay.machine.follow_ups.values() if isinstance(each, FollowUp)]
+    return [each for each in replay.machine.index_queue.values() if isinstance(each, FollowUp)]

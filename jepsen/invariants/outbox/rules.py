@@ -369,7 +369,7 @@ def _is_outdated(operation_id: str, replay: Replay) -> bool:
     """Whether this is a follow-up, and that of a newer ending has entered the lane without certainly having failed."""
     machine = replay.machine
     newer_id = machine.newer_endings.get(operation_id)
-    if newer_id is None or newer_id in machine.follow_ups:
+    if newer_id is None or newer_id in machine.index_queue:
         return False
     newer = machine.commands.get(newer_id)
     failed = newer is not None and newer.state in ("dead", "failed", "cancelled") and not newer.maybe_applied

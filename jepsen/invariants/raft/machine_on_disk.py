@@ -100,4 +100,4 @@ def _is_dispensable(node: ObservedNode, entry: Entry, result: bytes, wanted: byt
     if (envelope and envelope.operation_id) or entry.index > node.node.recovered_index:
         return False
     full = decode_result(wanted)
-    return full.status == APPLIED and decode_result(result) == replace(full, result=b"", detail="")
+    return full.status == APPLIED and decode_result(result) == replace(full, result=b"", reason_or_ids="")

@@ -155,7 +155,7 @@ class OlderDatabase:
         for redone in filter(None, map(machine.commands.get, self._ledger.redone)):
             if redone.state is CommandState.FAILED:  # The redo after an earlier restore has not brought it back.
                 lost.add((Lost.EFFECT, redone.operation_id))
-        for name in (*machine.commands, *machine.follow_ups) if machine.level >= RECEIPTS_LEVEL else ():
+        for name in (*machine.commands, *machine.index_queue) if machine.level >= RECEIPTS_LEVEL else ():
             if (command := machine.commands.get(row := row_of(machine, name))) is None:
                 continue
             if row in database.lost_rows and (command.receipt or self._is_named):

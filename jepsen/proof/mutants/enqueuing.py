@@ -12,7 +12,7 @@ from .mutant import mutants_of
 
 _mutant = mutants_of("machines")
 _WAIT = (Dispatcher._awaits_cancel, "each.operation_id in cancelled")
-_IF_EARLIER = "any(it.id == each.operation_id and it.index < each.index for it in machine.follow_ups.values())"
+_IF_EARLIER = "any(it.id == each.operation_id and it.index < each.index for it in machine.index_queue.values())"
 """Waits only for a cancellation that came before the command's index. By itself, this breaks no property."""
 
 MUTANTS = (

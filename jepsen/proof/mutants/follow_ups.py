@@ -10,7 +10,7 @@ _mutant = mutants_of("outbox")
 
 MUTANTS = (
     _mutant("on_end is not recorded", FollowUps.record_definitions, "if wanted != current or", "if False and"),
-    _mutant("follow-ups get no index", FollowUps.enqueue, "if self._enqueuing or not machine.follow_ups:", "if True:"),
+    _mutant("follow-ups get no index", FollowUps.enqueue, "if self._enqueuing or not machine.index_queue:", "if True:"),
     _mutant(
         "an entry that ends many commands creates one follow-up",
         follow_ups.create_follow_ups,
@@ -34,8 +34,10 @@ MUTANTS = (
     _mutant(
         "the newest follow-up goes first",
         follow_ups.apply_enqueue,
-        "state.follow_ups.values()",
-        "reversed(state.follow_ups.values())",
+        "state.index_queue.values()",
+        "reversed(state.index_queue.values())",
     ),
-    _mutant("waiting follow-ups are not in a snapshot", snapshot._level_chunks, "list(state.follow_ups.items())", "()"),
+    _mutant(
+        "waiting follow-ups are not in a snapshot", snapshot._level_chunks, "list(state.index_queue.items())", "()"
+    ),
 )

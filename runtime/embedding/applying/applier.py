@@ -199,13 +199,13 @@ class ProposalApplier(Generic[C, R]):
             self._raise_version(entry, version, recalled)
             return b""
         if envelope is None or ((recalled or not self.orders.rules) and self._skips(entry, recalled)):
-            detail = "not proposed by an embedded node" if envelope is None else _SKIPPED
-            _LOG.warning("entry_ignored", index=entry.index, reason=detail)
-            return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", detail))
+            reason = "not proposed by an embedded node" if envelope is None else _SKIPPED
+            _LOG.warning("entry_ignored", index=entry.index, reason=reason)
+            return encode_result(ApplyResult(Status.INVALID, entry.index, entry.term, False, b"", reason))
         operation_id = envelope.operation_id
         if not operation_id or envelope.retention is None:
-            status, result, detail = self._apply(entry, envelope, recalled)
-            return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+            status, result, reason_or_ids = self._apply(entry, envelope, recalled)
+            return encode_result(ApplyResult(status, entry.index, entry.term, False, result, reason_or_ids))
         digest = hashlib.blake2b(envelope.command, digest_size=16).digest()
         known = self.ids.find(operation_id)
         if known is not None:
@@ -215,32 +215,32 @@ class ProposalApplier(Generic[C, R]):
             type(envelope) is Resent and self.ids.may_have_forgotten_after(envelope.after_index)
         ):
             self._unapplied.append(entry.index)
-            detail = f"operation id {operation_id!r} has expired: it may have been applied before"
-            return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", detail))
-        status, result, detail = self._apply(entry, envelope, recalled)
-        record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, detail)
+            reason = f"operation id {operation_id!r} has expired: it may have been applied before"
+            return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", reason))
+        status, result, reason_or_ids = self._apply(entry, envelope, recalled)
+        record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, reason_or_ids)
         self.ids.remember(record, envelope.retention, keeps_ids=self.orders.rules > 0)
-        return encode_result(ApplyResult(status, entry.index, entry.term, False, result, detail))
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, result, reason_or_ids))
 
     def _deliver(self, entry: Entry, ending: Delivery, recalled: Executed | None) -> bytes:
         endings, name = self.ids.endings, ending.operation_id
-        status, detail, is_new = int(Status.INVALID), "", False
+        status, reason_or_ids, is_new = int(Status.INVALID), "", False
         if ending.term != entry.term:
-            status, detail = REJECTED, "its leader was deposed"
+            status, reason_or_ids = REJECTED, "its leader was deposed"
         elif endings.get(name) == DELIVERED:
             status = APPLIED
         elif self._skips(entry, recalled, is_ending=True) or endings.get(name) == ending.position:
             # The next leader's attempt is skipped too, or it would stop the cluster again. A redrive is tried.
-            endings[name], detail = ending.position, _SKIPPED
+            endings[name], reason_or_ids = ending.position, _SKIPPED
         else:
-            (status, _, detail), is_new = self._apply(entry, ending, recalled), True
+            (status, _, reason_or_ids), is_new = self._apply(entry, ending, recalled), True
             if status not in (REJECTED, Status.ABANDONED):
                 endings[name] = DELIVERED
         if not is_new:
             self._unapplied.append(entry.index)
         for finished in ending.forget:
             endings.pop(finished, None)
-        return encode_result(ApplyResult(status, entry.index, entry.term, False, b"", detail))
+        return encode_result(ApplyResult(status, entry.index, entry.term, False, b"", reason_or_ids))
 
     def _skips(self, entry: Entry, recalled: Executed | None, *, is_ending: bool = False) -> bool:
         """Whether to leave the entry out without remembering its id, as releases before 0.7.0 do.
@@ -373,8 +373,8 @@ class ProposalApplier(Generic[C, R]):
             _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"
         if (size := len(data) + len(names)) > RESULT_BYTES_MAX:
-            detail = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
-            return Status.RESULT_LOST, b"", detail
+            reason = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
+            return Status.RESULT_LOST, b"", reason
         return APPLIED, data, names
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
@@ -471,6 +471,6 @@ def _described(error: Exception) -> str:
 
 def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:
     if known.digest == digest:
-        return ApplyResult(known.status, known.index, known.term, True, known.result, known.detail)
-    detail = f"operation id {known.operation_id!r} belongs to another proposal, at index {known.index}"
-    return ApplyResult(Status.REUSED, known.index, known.term, False, b"", detail)
+        return ApplyResult(known.status, known.index, known.term, True, known.result, known.reason_or_ids)
+    reason = f"operation id {known.operation_id!r} belongs to another proposal, at index {known.index}"
+    return ApplyResult(Status.REUSED, known.index, known.term, False, b"", reason)

@@ -39,7 +39,7 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The cluster time at which the proposal was applied."""
     status: int
     result: bytes
-    detail: str
+    reason_or_ids: str
 
 
 class Ids:
@@ -125,7 +125,7 @@ class Ids:
     def _drop_results(self, limit: int) -> None:
         while self._result_bytes > limit and self._emptied < len(self._order) - 1:
             if size := _size_of(record := self._order[self._emptied]):
-                emptied = replace(record, status=int(Status.RESULT_LOST), result=b"", detail=_DROPPED)
+                emptied = replace(record, status=int(Status.RESULT_LOST), result=b"", reason_or_ids=_DROPPED)
                 self._order[self._emptied] = self._by_id[record.operation_id] = emptied
                 self._result_bytes -= size
             self._emptied += 1
@@ -137,7 +137,7 @@ class Ids:
 
 def _size_of(record: Remembered) -> int:
     """The size of a result, with the ids of the commands that its proposal has enqueued."""
-    return len(record.result) + (0 if record.status else len(record.detail))
+    return len(record.result) + (0 if record.status else len(record.reason_or_ids))
 
 
 def _created_ns(operation_id: str) -> int | None:

@@ -149,12 +149,12 @@ class _Sink(ProposalSink):
             if result.status in (Status.APPLIED, Status.RESULT_LOST):
                 self.end([key], succeeded(_RESULT))
             elif result.status == Status.INVALID:
-                self.end([key], failed(result.detail, final=True))
+                self.end([key], failed(result.reason, final=True))
             elif result.status == Status.ABANDONED:
-                self.end([key], again(f"apply raised {result.detail}; correct the program"))
+                self.end([key], again(f"apply raised {result.reason}; correct the program"))
             else:
                 remedy = _IF_TIMER_REFUSED if _is_timer(key) else _IF_REFUSED
-                self.end([key], again(f"the machine refused it: {result.detail}; {remedy}"))
+                self.end([key], again(f"the machine refused it: {result.reason}; {remedy}"))
 
     def refused(self, keys: Sequence[Attempt], code: str, leader: str) -> None:
         self.end(keys, BEHIND)

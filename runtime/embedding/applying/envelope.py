@@ -122,8 +122,13 @@ class ApplyResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
     term: int
     replayed: bool
     result: bytes
-    detail: str
-    """Why the proposal has no result. If it has one, this names its commands (:func:`encode_names`), or is empty."""
+    reason_or_ids: str
+    """Why the proposal has no result. If it has one, these are the ids of its commands (:func:`encode_names`)."""
+
+    @property
+    def reason(self) -> str:
+        """Why the proposal has no result, or nothing if it has one."""
+        return "" if self.status == Status.APPLIED else self.reason_or_ids
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -199,7 +204,7 @@ def encode_names(enqueued: Sequence[Enqueued]) -> str:
 
 
 def decode_names(applied: ApplyResult) -> tuple[int, list[str]]:
-    first, *names = applied.detail.split("\n")
+    first, *names = applied.reason_or_ids.split("\n")
     time_ns = int(first)
     return time_ns, [default_id(applied.index, time_ns, at) if name == "\t" else name for at, name in enumerate(names)]
 

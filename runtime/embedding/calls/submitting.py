@@ -290,18 +290,18 @@ def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R
     applied = decode_result(answer.result)
     if applied.status != APPLIED:
         if applied.status == Status.RESULT_LOST:
-            raise ResultLost(f"applied at index {applied.index}, but {applied.detail}")
+            raise ResultLost(f"applied at index {applied.index}, but {applied.reason}")
         if applied.status == Status.ABANDONED:
             raise ProposalAbandoned(
-                f"nothing was changed, because apply raised {applied.detail}",
+                f"nothing was changed, because apply raised {applied.reason}",
                 next_step="correct the proposal or the program, and use a new id",
             )
-        raise _REFUSALS.get(applied.status, OutcomeUnknown)(applied.detail)
+        raise _REFUSALS.get(applied.status, OutcomeUnknown)(applied.reason)
     try:
         result = results.decode(applied.result)
     except Exception as error:  # A custom codec may raise anything.
         raise ResultLost(f"applied at index {applied.index}, but its result cannot be decoded: {error}") from error
     made = Applied(result, applied.index, applied.term, applied.replayed)
-    if applied.detail:
+    if applied.reason_or_ids:
         object.__setattr__(made, "_commands", awaited.handles(applied))
     return made

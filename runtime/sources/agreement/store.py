@@ -121,7 +121,7 @@ class CounterpartStore:
     def activity(self) -> tuple[int, ...]:
         """The number of unfinished commands, and other counts that change when a command comes, starts or ends."""
         machine = self.machine
-        unfinished = sum(map(len, machine.pending.values())) + len(machine.follow_ups)
+        unfinished = sum(map(len, machine.pending.values())) + len(machine.index_queue)
         states = (CommandState.COMMITTED, CommandState.IN_DOUBT, CommandState.DEAD)
         by_state = (sum(counts[state] for counts in machine.counts.values()) for state in states)
         return unfinished, len(machine.commands) + machine.forgotten, *by_state

@@ -193,7 +193,7 @@ def test_cancellation_that_gets_no_log_index_does_not_make_its_finished_command_
         shop.order("order-1")
         leader.effects.acting._follow_ups.enqueue = lambda: None
         cancellation = Enqueued(1, 0, 1, leader.loop.cluster_time_ns(), "order-1", cancels=True)
-        leader.machine.follow_ups["\n1:0"] = cancellation
+        leader.machine.index_queue["\n1:0"] = cancellation
         shop.advance(STALL_S + 1)
         assert shop.stalled() == []
 

@@ -33,7 +33,7 @@ def end(script, name="a", verdict=AttemptVerdict.SUCCEEDED, payload=b"{}", **out
 
 
 def enqueue(script):
-    return [script.write(Enqueue()).record for _ in range(len(script.machine.follow_ups))]
+    return [script.write(Enqueue()).record for _ in range(len(script.machine.index_queue))]
 
 
 def test_follow_up_is_created_by_the_entry_that_ends_its_command():
@@ -80,7 +80,7 @@ def test_follow_up_is_created_only_for_the_configured_end_states():
     script.write(Discard("dies", ""))
     script.submit("unwanted")
     script.write(Cancel("unwanted", script.token, False, ""))
-    assert [(each.command_id, each.state) for each in script.machine.follow_ups.values()] == [
+    assert [(each.command_id, each.state) for each in script.machine.index_queue.values()] == [
         ("dies", "failed"),
         ("unwanted", "cancelled"),
     ]
@@ -91,7 +91,7 @@ def test_follow_up_created_again_after_a_restore_has_another_id():
     for incarnation in (1, 2):
         script = script_with(incarnation=incarnation)
         command = end(script)
-        ids |= set(script.machine.follow_ups)
+        ids |= set(script.machine.index_queue)
         script.write(Definitions(3, []))
         assert len(list(follow_ups_of(script.machine, command))) == 1
     assert len(ids) == 2
@@ -100,7 +100,7 @@ def test_follow_up_created_again_after_a_restore_has_another_id():
 def test_a_client_cannot_take_the_id_of_a_follow_up():
     script = script_with()
     end(script)
-    [taken] = script.machine.follow_ups
+    [taken] = script.machine.index_queue
     command = Command(taken, "shop", "settle", "", b"{}")
     with pytest.raises(CommandInvalid, match="reserved"):
         codec.decode_submission(codec.encode(command))
@@ -131,7 +131,7 @@ def test_any_request_and_result_give_a_valid_payload(payload, result, expected, 
     end(script, payload=payload, result=result)
     entry = Enqueue()
     if level == 4:
-        [entry] = map(follow_ups.enqueue_entry, script.machine.follow_ups.values())
+        [entry] = map(follow_ups.enqueue_entry, script.machine.index_queue.values())
         monkeypatch.delattr(follow_ups, "parse")  # Applying the entry must not need it.
     follow_up = script.write(entry).record
     fields = parse(follow_up.payload)
@@ -168,7 +168,7 @@ def test_late_entry_does_not_enqueue_another_follow_up():
     script = script_with(level=4)
     end(script, "a")
     end(script, "b", payload=b"text")
-    first, _ = map(follow_ups.enqueue_entry, script.machine.follow_ups.values())
+    first, _ = map(follow_ups.enqueue_entry, script.machine.index_queue.values())
     assert origin_of(script.write(first).record) == "a"
     assert script.write(first) is None
 

@@ -54,8 +54,8 @@ def test_the_records_that_level_3_added_are_loaded():
     applier.adopt(applier.prepare(stored["snapshot"]), stored["entries"][-1][0])
     assert {name: pause.note for name, pause in applier.cluster.pauses.items()} == {"mail": "maintenance"}
     assert all([outbox.fenced_terms, outbox.purge.index, outbox.on_end, outbox.incarnations, outbox.archive.hidden])
-    assert outbox.follow_ups
-    assert all(each.metadata == {"tenant": each.command_id} for each in outbox.follow_ups.values())
+    assert outbox.index_queue
+    assert all(each.metadata == {"tenant": each.command_id} for each in outbox.index_queue.values())
     commands = outbox.commands
     assert (commands["s0"].metadata, commands["a0"].metadata) == ({"tenant": "s0"}, {"tenant": "a0"})
     assert "a0" not in outbox.by_id, "this command is archived"

@@ -171,7 +171,7 @@ class RepairWalk(Walk):
         chance, machine = self.random, self.machine
         if chance.random() < 0.7:
             return super().made()
-        ids = chance.choices([*machine.commands, *machine.follow_ups, "nobody"], k=4)
+        ids = chance.choices([*machine.commands, *machine.index_queue, "nobody"], k=4)
         status = chance.choice([LossStatus.OPEN, LossStatus.OPEN, LossStatus.ACCEPTED, LossStatus.FOUND])
         return chance.choice(
             [

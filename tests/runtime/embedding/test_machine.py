@@ -62,7 +62,7 @@ def test_repeated_id_returns_first_result() -> None:
     assert (again.status, again.index, again.replayed, again.result) == (Status.APPLIED, 1, True, first.result)
     other = say(machine, 4, proposal("a", 6, "x"))
     assert other.status == Status.REUSED
-    assert "at index 1" in other.detail
+    assert "at index 1" in other.reason
     assert counters.applied == [1, 2]
 
 
@@ -206,7 +206,7 @@ def test_unencodable_result_does_not_undo_command(name: str, why: str) -> None:
     machine = embedded(odd)
     first, again = (say(machine, index, proposal(name, 1, "x")) for index in (1, 2))
     assert first.status == again.status == Status.RESULT_LOST
-    assert why in first.detail
+    assert why in first.reason
     assert again.replayed
     assert odd.values == {name: 1}
 

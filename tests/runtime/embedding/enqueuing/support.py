@@ -115,7 +115,7 @@ class Shop:
         """What every machine has got once the outbox has nothing left to do."""
 
         def is_idle(state):
-            return not state.follow_ups and not any(state.pending.values())
+            return not state.index_queue and not any(state.pending.values())
 
         def lines(name, db=None):
             if db is None:

@@ -180,7 +180,7 @@ async def test_proposals_cannot_pile_up_commands_behind_a_scheduled_one():
         await shop.propose(Pay("ann", id="a", lane="l", in_s=10**7))
         for name in ("bob", "cat", "dan"):
             await shop.propose(Pay(name, lane="l"))
-            await eventually_async(lambda: not shop.state("n1").follow_ups)
+            await eventually_async(lambda: not shop.state("n1").index_queue)
         with pytest.raises(Busy, match="behind the scheduled ones"):
             await shop.propose(Pay("eve", lane="l"), timeout_s=1)
         assert await shop.causes() == ["stalled"]

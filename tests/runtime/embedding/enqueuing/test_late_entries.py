@@ -20,7 +20,7 @@ def outbox_after(waiting, *entries):
     outbox.level, outbox.forgotten_ids_ns = 6, 10**9
     outbox.take(waiting)
     outbox.apply_batch([Entry(at, 2, EntryKind.OUTBOX, 10**10, encode(each)) for at, each in enumerate(entries, 10)])
-    assert not [*violations(outbox), *outbox.follow_ups]
+    assert not [*violations(outbox), *outbox.index_queue]
     return outbox
 
 
