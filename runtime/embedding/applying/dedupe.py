@@ -45,7 +45,7 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Ids:
     """Ids in the order they were applied. The oldest expire first."""
 
-    def __init__(self, records: Iterable[Remembered] = (), forgotten_ns: int = 0) -> None:
+    def __init__(self, records: Iterable[Remembered] = (), forgotten_ns: int = 0, forgotten_index: int = 0) -> None:
         """``forgotten_ns`` is the latest time at which an expired id was applied or created; 0 if none has expired."""
         self._order = deque(records)
         self._by_id = {record.operation_id: record for record in self._order}
@@ -53,6 +53,11 @@ class Ids:
         self._emptied = 0
         """This many of the oldest records are known to have no result."""
         self.forgotten_ns = forgotten_ns
+        self.forgotten_index = forgotten_index
+        """The log index of the newest expired id; 0 if none has expired since the cluster got feature level 7.
+
+        Older snapshots cannot hold it, so before that level the nodes would not agree on it.
+        """
         self.unguarded_ns = 0
         """When the newest id was applied that has expired and would count as new; 0 if there is none.
 
@@ -94,13 +99,13 @@ class Ids:
 
     def may_have_forgotten_after(self, index: int) -> bool:
         """Whether the id of an entry with a higher index than this may have expired."""
-        return self.forgotten_ns > 0 and self._order[0].index > index + 1
+        return self.forgotten_ns > 0 and (self.forgotten_index or self._order[0].index - 1) > index
 
     def remember(self, record: Remembered, retention: Retention, *, keeps_ids: bool = False) -> None:
         """Add a record, and drop older ones that exceed ``retention``.
 
         With ``keeps_ids``, the limit of bytes drops only results. Their size can differ between two releases, and the
-        nodes must still agree on which proposal is a repeat.
+        nodes must still agree on which proposal is a repeat. It is set from feature level 7.
         """
         self._by_id[record.operation_id] = record
         self._order.append(record)
@@ -117,6 +122,7 @@ class Ids:
             self._result_bytes -= _size_of(forgotten)
             created_ns, latest_ns = _created_ns(forgotten.operation_id), forgotten.time_ns + AHEAD_NS
             self.forgotten_ns = max(self.forgotten_ns, forgotten.time_ns, min(created_ns or 0, latest_ns))
+            self.forgotten_index = forgotten.index if keeps_ids else 0
             if created_ns is None or created_ns > latest_ns:
                 self.unguarded_ns = forgotten.time_ns
         if self._result_bytes > retention.result_bytes:

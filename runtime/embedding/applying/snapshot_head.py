@@ -1,7 +1,7 @@
 """The start of an embedded machine's snapshot: a head and chunks of ids. The application's chunks follow, unchanged.
 
-Format 2 adds the machine's version, its endings and what a machine on disk needs. Format 3 adds the
-commands that a machine in memory has rejected or abandoned. Each is written only if it is needed.
+Format 2 adds the machine's version, its endings and what a machine on disk needs. Format 3 adds the commands that
+a machine in memory has rejected or abandoned, and the newest forgotten index. Each is written only if it is needed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from .envelope import SNAPSHOT_MAGIC
 from .program import Program
 
 FORMAT_VERSION = 3
-_FIELDS_OF_FORMAT = {1: 3, 2: 6, 3: 7}
+_FIELDS_OF_FORMAT = {1: 3, 2: 6, 3: 8}
 _IDS_IN_A_CHUNK = 1000
 
 
@@ -48,6 +48,7 @@ class Head(NamedTuple):
     endings: dict[str, int] | None = None
     undone: list[int] | None = None
     """The indexes of those commands. Nothing is known of the entries before the first item, which is no such index."""
+    forgotten_index: int = 0
 
 
 def write_head(
@@ -56,8 +57,9 @@ def write_head(
     """Capture the ids now. The chunks may be read later, on another thread."""
     records = ids.records()
     starts = range(0, len(records), _IDS_IN_A_CHUNK)
-    head = Head(applied, ids.forgotten_ns, len(starts), version, disk, dict(ids.endings) or None, undone)
-    number = 3 if undone else 1 if version == 1 and disk is None and not ids.endings else 2
+    endings = dict(ids.endings) or None
+    head = Head(applied, ids.forgotten_ns, len(starts), version, disk, endings, undone, ids.forgotten_index)
+    number = 3 if undone or ids.forgotten_index else 1 if version == 1 and disk is None and not endings else 2
 
     def chunks() -> Iterator[bytes]:
         yield SNAPSHOT_MAGIC + bytes((number,)) + msgspec.msgpack.encode(head[: _FIELDS_OF_FORMAT[number]])
@@ -115,7 +117,7 @@ def read_head(chunks: Iterator[bytes], program: Program, *, on_disk: bool) -> tu
             records += msgspec.msgpack.decode(next(chunks, b""), type=list[Remembered])
     except msgspec.DecodeError as error:
         raise _unreadable(error) from error
-    ids = Ids(records, head.forgotten_ns)
+    ids = Ids(records, head.forgotten_ns, head.forgotten_index)
     ids.endings = dict(head.endings or {})
     return head, ids
 

@@ -18,7 +18,7 @@ from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.testing import Cluster
 
 from ...cli.running import run
-from .disk.support import pass_time, simulated
+from .disk.support import accounts, pass_time, simulated
 from .support import Add, Counters, counting
 
 FEW = ProposalRetention(ids=3)
@@ -76,6 +76,50 @@ async def test_own_retry_is_applied_if_the_first_try_was_lost_and_only_older_ids
         assert not call.done()
         cluster.heal()
         assert ((await call).result, (await call).replayed) == (1, False)
+
+
+@pytest.mark.slow
+@simulated
+async def test_own_retry_is_applied_if_the_ids_of_an_idle_cluster_expire_meanwhile():
+    async with accounts(3, retention=ProposalRetention(seconds=3)) as cluster:
+        old = await cluster.leader()
+        await cluster.nodes[old].propose(1, id="before the pause")
+        await pass_time(4)
+        cluster.partition(old)
+        call = asyncio.create_task(cluster.nodes[old].propose(10, id="once"))
+        await pass_time(3)
+        leader, restarted = sorted({*cluster.names} - {old}, key=lambda name: cluster.nodes[name].status.role)[::-1]
+        await cluster.nodes[leader].propose(100, id="after the pause")
+        await pass_time(0.5)
+        await cluster.nodes[restarted].snapshot()
+        await cluster.restart(restarted)
+        cluster.heal()
+        assert ((await call).result, (await call).replayed) == (111, False)
+        assert [await node.read(int) for node in cluster.nodes.values()] == [111] * 3
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_machine_on_disk_refuses_a_retry_whose_id_is_forgotten_also_in_a_replay():
+    async with accounts(3, retention=FEW) as cluster:
+        leader, caller = await cluster.leader(), await cluster.follower()
+        await cluster.nodes[caller].propose(1, id="first")
+        await pass_time(0.5)
+        hooks = cluster.files[leader].hooks
+        hooks["apply"] = lambda: (hooks.clear(), cluster.partition(caller))
+        call = asyncio.create_task(cluster.nodes[caller].propose(100, id="once"))
+        await pass_time(1)
+        for number in range(FEW.ids):
+            await cluster.nodes[leader].propose(1, id=str(number))
+        await cluster.nodes[leader].snapshot()
+        cluster.heal()
+        with pytest.raises(OutcomeUnknown, match="its id may have been forgotten"):
+            await call
+        await cluster.nodes[leader].propose(1, id="last")
+        await cluster.restart(*cluster.names)
+        for node in cluster.nodes.values():
+            assert await node.read(int) == 105
+            assert node._started.server.staging.applier.ids.find("once") is None
 
 
 @simulated

@@ -1,5 +1,6 @@
 """The bytes of the machine's entries, which nodes of another release have to read."""
 
+from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.applying.envelope import (
     Delivery,
     Resent,
@@ -8,6 +9,7 @@ from fencepost.runtime.embedding.applying.envelope import (
     decode_envelope,
     encode_envelope,
 )
+from fencepost.runtime.embedding.applying.snapshot_head import write_head
 
 
 def test_ending_without_an_origin_is_written_as_release_0_6_0_does():
@@ -26,3 +28,23 @@ def test_resent_proposal_has_the_index_as_a_fourth_field():
     resent = as_resent(b"fpe\x01\x93\xa1a\x93\x01\x02\x03\xc4\x01c", 9)
     assert resent == b"fpe\x01\x94\xa1a\x93\x01\x02\x03\xc4\x01c\x09"
     assert decode_envelope(resent) == Resent("a", Retention(1, 2, 3), b"c", 9)
+
+
+def forgetting(*, at_level_7):
+    """The id of entry 5 has expired, and that of entry 9 is remembered."""
+    ids = Ids()
+    for index in (5, 9):
+        ids.remember(Remembered(str(index), b"", index, 1, 7, 0, b"", ""), Retention(ids=1), keeps_ids=at_level_7)
+    return ids
+
+
+def test_snapshot_has_the_newest_forgotten_index_as_an_eighth_item():
+    ids = forgetting(at_level_7=True)
+    assert next(write_head(2, ids, 1)) == b"fpm\x03\x98\x02\x07\x01\x01\xc0\xc0\xc0\x05"
+    assert [ids.may_have_forgotten_after(index) for index in (4, 5)] == [True, False]
+
+
+def test_ids_that_expire_below_level_7_leave_the_snapshot_as_release_0_6_0_writes_it():
+    ids = forgetting(at_level_7=False)
+    assert next(write_head(2, ids, 1)) == b"fpm\x01\x93\x02\x07\x01"
+    assert [ids.may_have_forgotten_after(index) for index in (7, 8)] == [True, False]
