@@ -208,6 +208,7 @@ class Node(Generic[C, R]):
             async with self._starting:
                 if in_memory and self._use:
                     await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
+                    in_memory.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
                     if in_memory.program.abandons:
                         self._initial_state()
                 make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S)

@@ -398,6 +398,12 @@ LIMITS = {
         ("raft.node.apply.verdicts:LISTED_MAX", "Abandoned proposals listed", "Only counted"),
         ("runtime.embedding.hosts.staging:AHEAD_ENTRIES_MAX", "Entries that wait for votes", "The machine waits"),
         ("raft.node.apply.lazy:LAZY_NS", "Time that a spare follower collects entries", "It applies them"),
+        (
+            "runtime.embedding.hosts.memory.preparing:OBJECTS_MAX",
+            "Objects searched for a `sqlite3` connection",
+            "Not found",
+        ),
+        ("runtime.embedding.hosts.memory.preparing:ITEMS_MAX", "Items of a collection among them", "Not searched"),
         ("runtime.embedding.hosts.disk.reads:THREADS_MAX", "Queries that run at once", "They wait"),
         ("runtime.embedding.hosts.disk.reads:STUCK_S", "Time that a query runs on without its caller", "A finding"),
         ("runtime.embedding.hosts.disk.reads:ORPHANS_MAX", "Such queries on one node", "No query begins; not ready"),

@@ -27,7 +27,14 @@ class Fingerprint(NamedTuple):
 class Capture:
     """Computes the fingerprint of a snapshot."""
 
+    needs_loop = False
+    """Whether the chunks could not be read on a thread, but on the node's loop."""
+
     def __init__(self) -> None:
+        self._hash = hashlib.sha256()
+        self._size = 0
+
+    def _clear(self) -> None:
         self._hash = hashlib.sha256()
         self._size = 0
 
@@ -48,11 +55,20 @@ class Capture:
         try:
             chunks = machine.snapshot()
             if inspect.isgeneratorfunction(machine.snapshot):
-                while part := _next_part(chunks):
-                    await run_on(runner, lambda: self.read(part))
-            return await run_on(runner, lambda: self.read(chunks))
+                return await self._read_on_loop(chunks, runner)
+            with suppress(Exception):  # The chunks may come from a ``sqlite3`` cursor, which refuses other threads.
+                return await run_on(runner, lambda: self.read(chunks))
+            self._clear()
+            fingerprint = await self._read_on_loop(iter(machine.snapshot()), runner)
         except Exception:  # ``snapshot`` is missing or unfinished; the machine still works until a snapshot is due.
             return None
+        self.needs_loop = True
+        return fingerprint
+
+    async def _read_on_loop(self, chunks: Iterator[bytes], runner: BlockingRunner) -> Fingerprint:
+        while part := _next_part(chunks):
+            await run_on(runner, lambda: self.read(part))
+        return await run_on(runner, lambda: self.read(()))
 
 
 class SavedState(Capture):
@@ -63,6 +79,11 @@ class SavedState(Capture):
         # The system's folder for temporary files is the last choice, because it may be in memory.
         folder = next((str(each) for each in (near, near.parent) if os.access(each, os.W_OK)), None)
         self._file = tempfile.SpooledTemporaryFile(SMALL_BYTES, dir=folder)  # noqa: SIM115 - see close()
+
+    def _clear(self) -> None:
+        super()._clear()
+        self._file.seek(0)
+        self._file.truncate()
 
     def _add(self, chunk: bytes) -> None:
         super()._add(chunk)

@@ -14,6 +14,7 @@ from .....base.logs import get_logger
 from .....raft.node.apply.machines import PreparingMachine
 from .....raft.node.runner import BlockingRunner, run_on
 from .captures import Capture, Fingerprint, SavedState
+from .preparing import prepare_state
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -117,7 +118,8 @@ async def _reset(machine: Any, use: MachineUse, runner: BlockingRunner) -> bool:
     chunks = use.saved.chunks()
     try:
         if isinstance(machine, PreparingMachine):
-            machine.adopt(await run_on(runner, lambda: machine.prepare(chunks)))
+            prepared = await run_on(runner, lambda: prepare_state(machine, chunks))
+            machine.adopt(prepared())
         else:
             machine.restore(await run_on(runner, lambda: list(chunks)))
     except Exception as error:  # The application's methods may raise anything.

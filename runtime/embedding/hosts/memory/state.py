@@ -14,6 +14,7 @@ from .....raft.node.apply.machines import PreparingMachine
 from ...applying.applier import ProposalApplier, own_bytes, short_text
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import Head, read_head, write_head
+from .preparing import prepare_state
 
 C = TypeVar("C")
 R = TypeVar("R")
@@ -26,6 +27,8 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     """The size of the application's chunks in the last snapshot that was written or read."""
     has_snapshot = False
     """Whether a snapshot of the application's state was captured or adopted, from which the next start will begin."""
+    reads_at_once = False
+    """Whether the application's chunks can be read only on the node's loop, as those of a ``sqlite3`` cursor."""
     intercept: Callable[[Entry], bytes] | None = None
     """Called instead of :meth:`apply`, until a snapshot replaces the state."""
 
@@ -37,7 +40,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         except Exception as error:
             raise self._snapshot_failed("raised", error) from error
         chunks: Iterable[bytes] = self._measured(self._as_bytes(given))
-        if isinstance(given, list | tuple) or inspect.isgeneratorfunction(self._machine.snapshot):
+        if self.reads_at_once or isinstance(given, list | tuple) or inspect.isgeneratorfunction(self._machine.snapshot):
             # Run a generator and copy buffers now. Later, they would show a newer state.
             chunks = list(chunks)
         self.has_snapshot = True
@@ -69,7 +72,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         head, ids = read_head(reading, self.program, on_disk=False)
         if head is not None and isinstance(self._machine, PreparingMachine):
             with self.naming("prepare"):
-                return Prepared(head, ids, self._machine.prepare(self._measured(reading)))
+                return Prepared(head, ids, prepare_state(self._machine, self._measured(reading)))
         return Prepared(head, ids, list(self._measured(reading)))
 
     def adopt(self, prepared: Prepared) -> None:
@@ -78,8 +81,10 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         if head is not None:
             self.has_snapshot, self.intercept = True, None
             if isinstance(machine, PreparingMachine):
+                with self.naming("prepare"):
+                    state = prepared.state()
                 with self.naming("adopt"):
-                    machine.adopt(prepared.state)
+                    machine.adopt(state)
             else:
                 with self.naming("restore"):
                     machine.restore(prepared.state)
@@ -109,7 +114,7 @@ class Prepared:
     head: Head | None
     ids: Ids
     state: Any
-    """The application's chunks, or what its ``prepare`` returned."""
+    """The application's chunks, or the result of :func:`prepare_state`."""
 
     def discard(self) -> None:
         """Free the contents. Call it off the event loop, since there may be many ids."""
