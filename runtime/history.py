@@ -8,6 +8,7 @@ from ..api.status import Check, HistoryStatus
 from ..base.errors import StorageError
 from ..base.token import FIRST_INCARNATION
 from ..raft.node.loop import RaftLoop
+from ..storage.directory.formatting import RECOVERY_ORIGIN
 from ..storage.directory.identity import DataDirectory
 from ..transport.wire import founders
 from ..transport.wire.history import History
@@ -41,16 +42,25 @@ class HistoryKeeper:
             changed=self._changed,
         )
         loop.raft.excluded = bool(self.history.excluded)
+        self._note_origin()
         self.history.log_exclusion()
+
+    def _note_origin(self) -> None:
+        """An empty founder that has met a restored node waits for its log. Two of them could elect each other."""
+        origin = self.history.origin
+        self._loop.raft.may_found = not origin or origin.startswith(founders.FOUNDING)
 
     def founded(self, founder: str) -> None:
         """The log's first entry was applied, and names the first leader's data directory and the time."""
         # A forced recovery keeps that entry, but begins a history of its own.
-        if self._directory.incarnation == FIRST_INCARNATION:
+        # A restored log lacks it, so founders of a later incarnation that apply it have begun a second history.
+        is_founder = bool(self._directory.voters) and RECOVERY_ORIGIN not in self.history.origin
+        if self._directory.incarnation == FIRST_INCARNATION or is_founder:
             self.history.take_origin(founders.FOUNDING + founder)
 
     def _changed(self, disconnect: bool) -> None:
         history, loop = self.history, self._loop
+        self._note_origin()
         try:
             self._directory.record_history(history.origin, history.excluded)
         except StorageError as error:

@@ -22,6 +22,8 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
         state.reset_election_deadline()
     if not state.may_be_needed or state.removed or state.excluded:
         return
+    if not (state.may_found or state.log.last_index):
+        return
     if state.disk_is_stalled():
         return  # This node could not persist its own vote, so let a node with a working disk campaign.
     if state.options.pre_vote:

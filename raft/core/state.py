@@ -117,6 +117,8 @@ class RaftState:
         """Whether a voter has reported that this node was removed from the cluster."""
         self.excluded = False
         """Whether this node's data belongs to another history than the cluster's. It then never campaigns."""
+        self.may_found = True
+        """Whether this node may campaign with an empty log, and so begin a history."""
         # Before a restart this node may have acknowledged a leader whose lease is still valid. So with lease reads, act
         # as if that leader had just been heard, and withhold votes for one election timeout.
         self.last_leader_contact = now if options.lease_reads else -(1 << 62)

@@ -28,7 +28,7 @@ from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, decode_configuration, encode_configuration
 from ...raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ...raft.core.events import Persist
-from ..directory.formatting import IDENTITY, INSTANCES, RECOVERING, Identity, write_identity
+from ..directory.formatting import IDENTITY, INSTANCES, RECOVERING, RECOVERY_ORIGIN, Identity, write_identity
 from ..directory.identity import DataDirectory, read_identity
 from ..disk import Disk, RealDisk
 from ..failures import corrupt_file, disk_errors
@@ -173,7 +173,7 @@ def force_recovery(
             _append(directory, underway.entry)
             write_state(disk, root / INSTANCES, INSTANCES, {})
             voters = decode_configuration(underway.entry.data).voters
-            origin = f"forced recovery of {identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
+            origin = f"{RECOVERY_ORIGIN}{identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
             origin = DRILL_ORIGIN + origin if is_drill(identity.origin) else origin
             raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin, excluded="")
             write_identity(disk, root / IDENTITY, raised)

@@ -43,6 +43,7 @@ INITIAL_STATE = "initial-state"
 MACHINE_STANDING = "machine"
 LOG = "log"
 SNAPSHOTS = "snapshots"
+RECOVERY_ORIGIN = "forced recovery of "
 
 
 class Identity(NamedTuple):
