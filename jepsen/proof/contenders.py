@@ -14,6 +14,9 @@ from ...raft.core.level import LevelTooLow
 from ...runtime.guards.tokens import check_scope
 from ...storage.backup.forced_recovery import force_recovery, recovered_configuration
 from ...transport.client.holder import Leader
+from ..invariants import Properties
+from ..invariants.outbox.stalls import StallsAreReported
+from ..invariants.outbox.waiting import BoundedWait, HonestHealth
 from ..invariants.property import PropertyViolated
 from ..invariants.scopes import STARVES, ScopeProperties
 from ..sim.node import DATA_DIRECTORY
@@ -22,6 +25,7 @@ from ..sim.world import World
 
 SCOPES = ("a", "b")
 SERVED_WITHIN_TTLS = 60
+_OF_PROGRESS = (BoundedWait, HonestHealth, StallsAreReported)
 
 
 class Contenders:
@@ -146,7 +150,7 @@ class Contenders:
         violation = PropertyViolated(STARVES, f"leases remain long after healing; still waiting: {waiting}")
         raise world.violation(str(violation)) from violation
 
-    def restore(self) -> None:
+    def restore(self, properties: Properties) -> None:
         """Lose the cluster and continue from an older copy of one disk, while the holders keep running."""
         world = self._world
         self._repeat = True
@@ -161,8 +165,13 @@ class Contenders:
             world.kill(name)
         host.disk.restore(backup)
         alone = recovered_configuration(host.name, {}, ())
-        force_recovery(DATA_DIRECTORY, lambda _: alone, disk=host.disk, entropy=host.chance.randbytes)
-        world.hooks.clear()  # Stop checking the other properties, which assume that the cluster is never restored.
+        kept = force_recovery(DATA_DIRECTORY, lambda _: alone, disk=host.disk, entropy=host.chance.randbytes)
+        # The other checks assume that an operator has prepared the restore. The properties of progress go on looking
+        # at the leader by themselves, and would judge it by an outdated record if they got no events.
+        world.hooks.clear()
+        properties.all = [each for each in properties.all if isinstance(each, _OF_PROGRESS)]
+        properties.begin_incarnation(kept.last_index, kept.last_term, forced=True)
+        world.hooks.add(properties)
         self._properties.restored()
         world.start(host.name)
         world.run_for(4 * self.ttl_ns)

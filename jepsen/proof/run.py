@@ -126,7 +126,7 @@ class Run:
         self.liveness.check_stability(plan.quiet_ns)
         final_scan(world)
         if stage.contenders.restore_after_ns:
-            stage.contenders.restore()
+            stage.contenders.restore(stage.properties)
 
     def _inject(self, faults: Iterable[Fault], for_ns: int) -> None:
         for fault in faults:
