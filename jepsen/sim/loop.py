@@ -7,6 +7,7 @@ their original order.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -104,6 +105,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def defer(self, handle: Handle) -> None:
         """Queue a due callback that cannot run yet."""
         if self.dead:
+            _drop(handle)
             return
         self._backlog.append(handle)
         self._await_free()
@@ -130,7 +132,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.dead = self.hindered = True
         if self.unwinds:
             self._unwind()
-        self._backlog.clear()
+        while self._backlog:
+            _drop(self._backlog.pop())
         tasks, self._tasks = self._tasks, {}
         for task in tasks:
             coroutine = task.get_coro()
@@ -182,6 +185,14 @@ class _Free:
     """
 
     hindered = False
+
+
+def _drop(handle: Handle) -> None:
+    """Close the coroutine that another thread has handed to a dead one, or Python warns that it was never awaited."""
+    callback = handle.callback
+    if inspect.isfunction(callback) and callback.__qualname__.startswith("run_coroutine_threadsafe."):
+        for coroutine in filter(inspect.iscoroutine, inspect.getclosurevars(callback).nonlocals.values()):
+            coroutine.close()
 
 
 def _raise(text: str, error: BaseException | None) -> None:

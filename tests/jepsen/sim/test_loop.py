@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Coroutine
 from typing import Any
 
@@ -273,3 +274,15 @@ def test_drift_affects_both_clocks_but_jump_only_wall_clock() -> None:
     clock.jump(-3600 * SECOND)
     assert clock.monotonic_ns() == 2 * SECOND + 77 + 200_000
     assert clock.time_ns() - start == 2 * SECOND + 200_000 - 3600 * SECOND
+
+
+@pytest.mark.parametrize("is_blocked", [False, True])
+def test_coroutine_that_was_handed_to_a_killed_thread_is_closed(is_blocked: bool) -> None:
+    bench, work = Bench(), asyncio.sleep(0)
+    asyncio.run_coroutine_threadsafe(work, bench.loop)
+    if is_blocked:
+        bench.loop.block(SECOND)
+        bench.agenda.run_to(MS)
+    bench.process.kill()
+    bench.agenda.run_to(SECOND)
+    assert inspect.getcoroutinestate(work) == inspect.CORO_CLOSED
