@@ -85,7 +85,7 @@ class Stage:
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
         self.rolled_back: dict[str, SimDisk] = {}
-        """Nodes whose data directory was replaced by an old copy, with the disk that they had before. Each time such
+        """Nodes whose data directory was replaced by an old copy, with the latest disk that they had. Each time such
         a node starts, the leader detects its lost entries and stops it. The operator must therefore replace the node.
         """
         self.wiped: dict[str, tuple[str, ...]] = {}
@@ -393,8 +393,12 @@ class Stage:
         if not self.is_redundant(name):
             return
         self.happened["disk.old-copy"] += 1
+        host, committed = self.world.hosts[name], max(node.raft.commit_index for node in self.world.up())
+        # A node may have caught up after an earlier rollback. Its directory is then the latest one again.
+        is_latest = name not in self.rolled_back or (host.node and host.node.raft.commit_index == committed)
         self.end(name, None, self.world.kill)
-        self.rolled_back.setdefault(name, self.world.hosts[name].disk.copy())
+        if is_latest:
+            self.rolled_back[name] = host.disk.copy()
         self.swap_disk(name, copy)
         self.wiped.pop(name, None)  # If the disk had been wiped, the copy brings back the identity that its peers know.
         self.later(down_ns, self.start, name)
