@@ -80,8 +80,9 @@ class EffectsCoordinator:
         self._clock = clock
         self._loop = loop
         self._stages = StageClock()
-        self._started_at = clock.monotonic_ns()
-        self._stages.start(self._started_at)
+        self._following_since = clock.monotonic_ns()
+        """When this node started, or last stopped leading."""
+        self._stages.start(self._following_since)
         self._tenure: Tenure | None = None
         self._wake_timer: asyncio.TimerHandle | None = None
         self._wake_at_ns = 0
@@ -151,7 +152,7 @@ class EffectsCoordinator:
         if change.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
             # A failover is detected at the pre-vote, or at the candidacy if a leadership transfer skipped the pre-vote.
             if not self._stages.has("detect"):
-                self._stages.start(self._node_loop.last_leader_contact_ns() or self._started_at)
+                self._stages.start(max(self._node_loop.last_leader_contact_ns(), self._following_since))
                 self._stages.reached("detect", now)
         elif change.leader:  # Another node leads, so discard the timings of this failover.
             self._stages = StageClock()
@@ -392,8 +393,8 @@ class EffectsCoordinator:
         if tenure is not None:
             tenure.revoke()
             _LOG.info("authority_revoked", token=str(tenure.authority.token))
-        self._stages = StageClock()
-        self._stages.start(self._clock.monotonic_ns())
+        self._stages, self._following_since = StageClock(), self._clock.monotonic_ns()
+        self._stages.start(self._following_since)
         self._handing_over, self._step_down_at_ns = False, 0
         self._notify_idle()
 

@@ -182,6 +182,18 @@ def test_each_election_is_recorded_with_every_stage() -> None:
         assert stages == ["detect", "elect", "catch-up", "fence", "reconcile", "first-effect"]
 
 
+def test_time_as_leader_does_not_count_as_detecting_the_next_failover() -> None:
+    with World(seed=5) as world:
+        leader = world.active_leader()
+        world.advance(BOUND_S)
+        world.reelect(leader)
+        world.done(world.active_leader(), "a")
+        world.settle()
+        first, second = (record.election for record in leader.machine.elections)
+        assert first.node == second.node
+        assert second.stages[0].seconds < BOUND_S
+
+
 @pytest.mark.scenario("S31")
 def test_follower_answers_unknown_for_a_running_command() -> None:
     with World(seed=6) as world:
