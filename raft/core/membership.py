@@ -90,6 +90,10 @@ def _not_caught_up(state: RaftState, after: Configuration) -> str:
         behind = state.log.last_index - progress.match_index
         silent = state.now - progress.contact_at
         if not progress.heard:
+            # A leader knows nothing of the contacts before its term.
+            snapshot_index = state.snapshot.last_index if state.snapshot else 0
+            if node_id in state.configuration_at(max(state.term_start_index, snapshot_index))[1].members:
+                return f"{node_id} has not answered since this leader was elected"
             return f"{node_id} is behind by {behind}, last seen never"
         if silent >= state.options.election_timeout:
             return f"{node_id} is behind by {behind}, last seen {silent / SECOND:.1f} s ago"

@@ -135,7 +135,8 @@ def test_an_id_that_was_removed_never_comes_back() -> None:
 def test_promotion_needs_a_responsive_caught_up_learner() -> None:
     node = leading(Configuration(THREE, learners=("n4",)), options=Options(promotion_lag_max=3))
     assert node.change(Change(VOTER, "n5")) == ("NOT_CAUGHT_UP", "n1", "n5 is not a learner: add it as one first")
-    assert node.change(Change(VOTER, "n4")) == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 1, last seen never")
+    refused = node.change(Change(VOTER, "n4"))
+    assert refused == ("NOT_CAUGHT_UP", "n1", "n4 has not answered since this leader was elected")
     node.propose(*[b"x"] * 4)
     commit(node, "n2", "n3")
     node.acknowledge("n4", 1)
