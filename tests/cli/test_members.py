@@ -138,6 +138,14 @@ def test_a_node_that_does_not_start_is_reported_and_stays_a_learner(own: Cluster
     assert (code, body["action"], body["part"], body["configuration"]["voters"][-1]) == (0, "promote", "voter", "n4")
 
 
+def test_an_addition_at_a_client_address_says_why_the_leader_cannot_connect(own: Cluster) -> None:
+    own.tap.node_timeouts_s["member.promote"] = 0.05
+    own.call("member.add", node="n4", address=own.addresses["n1"], learner=True)
+    own.until(lambda: own.nodes["n2"].transport.links()["n4"].last_error, "the leader has dialled")
+    (tried,) = error_of(run(*at(own, "member", "promote", "n4", "-o", "json")))["tried"]
+    assert "the leader cannot connect: this is the client port of node n1" in tried
+
+
 def test_an_addition_that_fails_halfway_is_not_reported_as_having_committed_nothing(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -21,7 +21,7 @@ from ....api.members import (
     RemoveMember,
 )
 from ....api.method import R, Request, to_wire
-from ....api.status import GetStatus
+from ....api.status import GetStatus, Status
 from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ....base.settings import parse_address, parse_name
 from ....raft.reports import Consistency
@@ -126,11 +126,15 @@ def refusal_text(node: str) -> str:
 
 def refused_members(session: Session) -> list[str]:
     """The members that seem to be down only because the leader refuses them."""
+    status = _status_of_leader(session)
+    return [node for node in members_in(status) if node in status.history.conflicts] if status else []
+
+
+def _status_of_leader(session: Session) -> Status | None:
     try:
-        status = session.run(lambda client: client.ask(GetStatus(), timeout_s=STATUS_TIMEOUT_S))
-    except FencepostError:  # They only explain a result that the command already has.
-        return []
-    return [node for node in members_in(status) if node in status.history.conflicts]
+        return session.run(lambda client: client.ask(GetStatus(), timeout_s=STATUS_TIMEOUT_S))
+    except FencepostError:  # The status only explains a result that the command already has.
+        return None
 
 
 def refused_among(session: Session, members: Sequence[Member]) -> list[str]:
@@ -299,6 +303,19 @@ def change(session: Session, request: Request[R], deadline: float) -> R:
         if isinstance(request, MemberRequest):
             error.next_step = "fencepost member list"
         raise
+    except NotCaughtUp as error:
+        if isinstance(request, PromoteMember):
+            error.tried = (*error.tried, *_why_unreached(session, request.node))
+        raise
+
+
+def _why_unreached(session: Session, node: str) -> list[str]:
+    """The leader's error from dialling ``node``. It tells a node that is not started from a wrong address."""
+    status = _status_of_leader(session)
+    link = status.peers.get(node) if status else None
+    if link is None or link.connected or not link.last_error:
+        return []
+    return [f"{node}  the leader cannot connect: {link.last_error}"]
 
 
 def show_change(action: str, node: str, part: str, done: MemberChange, warnings: Sequence[str] = ()) -> None:
