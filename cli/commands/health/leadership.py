@@ -181,7 +181,10 @@ def way_to_a_majority(view: ClusterView) -> str:
 
 def _way_to_an_election(view: ClusterView) -> str:
     if not view.members:
-        return "the nodes that answer are not members; start the voters, or name them with --endpoints"
+        return (
+            "the nodes that answer are not members; start the voters, or name them with --endpoints; if these were the "
+            "voters, their data directories are empty: mount their volumes, or else restore a backup"
+        )
     able = {each.node_id for each in view.statuses} - _excluded(view)
     if any(able & each.history.conflicts.keys() for each in view.statuses if each.node_id in able):
         return "the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"
