@@ -8,11 +8,18 @@ from .connection import OWN_PREFIX, Connection
 
 # SQLite does not authorize a cached statement again, so ours have a text that the application will not use.
 INTERNAL = " -- internal"
-_SHADOWS = (
-    "'_content', '_segments', '_segdir', '_docsize', '_stat', '_data', '_idx', '_config', '_node', '_rowid', '_parent'"
-)
-OWNER = f"""(SELECT v.name FROM (SELECT name FROM sqlite_master WHERE type = 'table' AND NOT rootpage LIMIT -1) v
-    WHERE substr(t.name, 1, length(v.name)) = v.name AND substr(t.name, length(v.name) + 1) IN ({_SHADOWS}))"""
+_FTS5 = "'_content', '_docsize', '_data', '_idx', '_config'"
+_FTS4 = "'_content', '_docsize', '_segments', '_segdir', '_stat'"
+_RTREE = "'_node', '_rowid', '_parent'"
+_SUFFIX = "substr(t.name, length(v.name) + 1)"
+_IS_SHADOW = f"""CASE
+    WHEN instr(lower(v.sql), ' using fts5') THEN {_SUFFIX} IN ({_FTS5})
+    WHEN instr(lower(v.sql), ' using fts') THEN {_SUFFIX} IN ({_FTS4})
+    WHEN instr(lower(v.sql), ' using rtree') THEN {_SUFFIX} IN ({_RTREE})
+    ELSE {_SUFFIX} IN ({_FTS5}, {_FTS4}, {_RTREE}) END"""
+"""A name that only another module would use is the application's own."""
+OWNER = f"""(SELECT v.name FROM (SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage LIMIT -1) v
+    WHERE substr(t.name, 1, length(v.name)) = v.name AND {_IS_SHADOW})"""
 """The virtual table that SQLite stores in the table ``t``, or NULL."""
 NOT_OURS = f"t.name NOT GLOB '{OWN_PREFIX}*'"
 

@@ -201,3 +201,13 @@ def test_damage_is_reported(tmp_path, monkeypatch):
     path.write_bytes(path.read_bytes()[:-4096] + b"\xff" * 4096)
     with opened(path, SCHEMA) as machine, pytest.raises(StorageCorrupt):
         slices(machine)
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [("rtree(k, low, high)", "x_data"), ("fts5(a)", "x_stat"), ("fts5(a)", "x_node"), ("fts4(a)", "x_config")],
+)
+def test_a_table_is_compared_although_another_module_would_use_its_name(machine, module, name):
+    batch(machine, f"CREATE VIRTUAL TABLE x USING {module}", f"CREATE TABLE {name} (v)")
+    assert written(machine, f"INSERT INTO {name} VALUES (1)")
+    assert tuple(slices(machine)) != after(machine, f"UPDATE {name} SET v = 2")
