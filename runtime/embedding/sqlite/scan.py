@@ -70,6 +70,8 @@ class Scanner:
     def __init__(self, db: Connection) -> None:
         self._db = db
         self._latest: tuple[object, _Rows] | None = None
+        self._end: tuple[str, int | None] | None = None
+        """The table that is being read, and its last rowid when this node began with it."""
         sqlite3.Connection.create_function(db, _BITS, 1, float.hex)
 
     def scan(self, name: str, after: bytes) -> tuple[int, Cursor | None]:
@@ -79,7 +81,12 @@ class Scanner:
         rows = self._rows_of(name)
         if rows is None or (position := rows.position(after)) is None:
             return _hash([name]), self._start_of(_TABLE_AFTER, name)
+        if after == _FIRST or self._end is None or self._end[0] != name:
+            self._end = name, rows.last_rowid()
         count, crc, position = rows.read(position)
+        # Newer rows wait for the next pass. Otherwise a table that grows fast would keep this pass from ever ending.
+        if position and position.key and (end := self._end[1]) is not None and position.key[0][1] > end:
+            position = None
         following = self._start_of(_TABLE_AFTER, name) if position is None else (name, rows.cursor(position))
         return _hash([name, count, crc]), following
 
@@ -112,6 +119,13 @@ class _Rows:
         self._size = _joined([_size_of(value) for value in values], "+")
         self._text = _joined([_text_of(value) for value in values], "|| ',' ||")
         self._rows_max = min(SLICE_ROWS, SLICE_VALUES // len(values))
+
+    def last_rowid(self) -> int | None:
+        """None unless the table is read by its rowids, and has any."""
+        if self._table.index or not self._key:
+            return None
+        last: int | None = self._db.own(f"SELECT max({self._key[0][0]}) FROM {self._source}{INTERNAL}").fetchall()[0][0]
+        return last
 
     def cursor(self, position: _Position) -> bytes:
         return msgpack.encode((self._shape, position.key, position.skip))

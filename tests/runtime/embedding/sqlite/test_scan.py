@@ -211,3 +211,16 @@ def test_a_table_is_compared_although_another_module_would_use_its_name(machine,
     batch(machine, f"CREATE VIRTUAL TABLE x USING {module}", f"CREATE TABLE {name} (v)")
     assert written(machine, f"INSERT INTO {name} VALUES (1)")
     assert tuple(slices(machine)) != after(machine, f"UPDATE {name} SET v = 2")
+
+
+def test_a_pass_leaves_a_table_that_grows_faster_than_it_is_read(machine, monkeypatch):
+    monkeypatch.setattr(scan, "SLICE_ROWS", 2)
+    grow = "INSERT INTO events VALUES (1), (2), (3)"
+    batch(machine, "CREATE TABLE events (v)", grow)
+    for slices_of_events in (2, 5):  # Each pass reads all the rows that the table had when it got there.
+        cursor = machine._scan("", b"")[1]
+        for _ in range(slices_of_events):
+            assert cursor[0] == "events"
+            cursor = machine._scan(*cursor)[1]
+            batch(machine, grow)
+        assert cursor[0] == "t"
