@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
@@ -50,6 +50,9 @@ _FAULTS = {
 
 The statement may be half done, so the whole command fails. If the cause is damage, it fails only on this node.
 """
+_USED_UP = "an AUTOINCREMENT key has no values left; lower it in sqlite_sequence"
+_HAS_USED_UP = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {NO_ROWID - 2**32} -- internal"
+"""The statement that has failed may itself have taken the last values, and that has been undone."""
 _FORGET_ROWID = f"REPLACE INTO temp.{OWN_PREFIX}_rowid VALUES ({NO_ROWID}) -- internal"
 _UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
     WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
@@ -164,10 +167,16 @@ class Writer(Connection):
         return self.written.keeping(iter(parameters))
 
     def fail(self, error: Exception, sql: str) -> NoReturn:
-        if (fault := _FAULTS.get(getattr(error, "sqlite_errorcode", 0))) and self.in_transaction:
+        if self.in_transaction and (fault := self._fault_of(getattr(error, "sqlite_errorcode", 0))):
             self.fault = sqlite3.DatabaseError(fault)
             raise self.fault from error
         super().fail(error, sql)
+
+    def _fault_of(self, code: int) -> str | None:
+        if code == sqlite3.SQLITE_FULL:  # SQLite reports a sequence that is used up as a full disk.
+            with suppress(sqlite3.Error):  # Most databases have no sequences.
+                return _USED_UP if self.own(_HAS_USED_UP).fetchall() else None
+        return _FAULTS.get(code)
 
     def _control(self, sql: str) -> sqlite3.Cursor:
         if self.failure is not None:  # The application may have caught it.

@@ -81,3 +81,15 @@ def test_batch_goes_on_after_a_migration_in_sql_fails(tmp_path):
 
     with opened(tmp_path / "db", TABLES, migrations=[f"{CHANGES}; CREATE UNIQUE INDEX i ON notes (body)"]) as machine:
         check_that_batch_goes_on(machine, fail)
+
+
+@pytest.mark.parametrize("rows", ["(1)", "(1), (1)"])
+def test_a_sequence_that_is_used_up_is_no_full_disk(tmp_path, rows):
+    def fail():
+        with pytest.raises(sqlite3.DatabaseError, match="AUTOINCREMENT"):
+            machine.apply(CONTEXT, script(f"INSERT OR IGNORE INTO counted (v) VALUES {rows};" * 2))
+
+    schema = f"{TABLES}; CREATE TABLE counted (k INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE)"
+    with opened(tmp_path / "db", schema) as machine:
+        batch(machine, f"INSERT INTO counted VALUES ({2**63 - 2}, 1)")
+        check_that_batch_goes_on(machine, fail)
