@@ -27,7 +27,7 @@ class Tally(NamedTuple):
     """The voters that are not connected."""
     same_build: bool
     compares: bool
-    """False while the replicas are split."""
+    """False for the entries of a time when the replicas were split."""
     decided: int
     abandoned: Collection[int]
     term_start: int
@@ -216,7 +216,9 @@ def split_for(ballots: Mapping[str, Ballot], voters: Collection[str], split_inde
     for node, each in differing.items():
         if each.disputes:
             return Split(f"on {node}, {each.difference}")
-    if differing and all(node in ballots and not ballots[node].able for node in voters):
+    # A node that had given way is able again once it reads that its state is kept.
+    unable = {node for node, each in ballots.items() if not each.able and each.read_index >= split_index}
+    if differing and unable.issuperset(voters):
         node, each = next(iter(differing.items()))
         return Split(f"no voter has a state that matches the log; on {node}, {each.difference}")
     return None

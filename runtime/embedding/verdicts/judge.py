@@ -145,7 +145,8 @@ class Judge(LoopObserver):
             slow=self._ignored,
             absent=[node for node in voters if node in absent],
             same_build=len(members.builds(voters)) == 1 and not any(each.inherits for each in voted.values()),
-            compares=not self._docket.record.split,
+            # After an operator has chosen a state, votes on earlier entries can still arrive from the other states.
+            compares=not self._docket.record.split and self._decided >= self._docket.record.split_index,
             decided=self._decided,
             abandoned=self._docket.abandoned,
             term_start=raft.term_start_index,

@@ -8,7 +8,7 @@ from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.messages import Ballot
 from fencepost.raft.node.apply.verdicts import Abandoned, Split
 from fencepost.runtime.embedding.applying.marks import mark_of
-from fencepost.runtime.embedding.verdicts.decide import Settle, Tally, Wait, decide
+from fencepost.runtime.embedding.verdicts.decide import Settle, Tally, Wait, decide, split_for
 
 X, Y = mark_of(True, 1, b"", ()), mark_of(True, 2, b"", ())
 X_WITH_MORE = mark_of(True, 1, b"more", ())
@@ -115,3 +115,12 @@ def test_split_replicas_vote_only_on_whether_an_entry_fails():
 )
 def test_the_leader_goes_on_with_the_smallest_independent_majority(ballots, needed):
     assert "".join(decision_of(*ballots).needed) == needed
+
+
+@pytest.mark.parametrize(("read_index", "splits"), [(19, False), (20, True)])
+def test_a_kept_node_counts_as_without_state_only_once_it_knows_that_it_is_kept(read_index, splits):
+    ballots = {
+        "kept": WITHOUT_STATE._replace(read_index=read_index),
+        "other": WITHOUT_STATE._replace(read_index=20, differs_at=21),
+    }
+    assert (split_for(ballots, ballots.keys(), split_index=20) is not None) == splits
