@@ -49,3 +49,16 @@ async def test_votes_on_entries_from_before_the_choice_do_not_split_the_replicas
         await pass_time(2)
         assert "split" not in await fleet.findings()
         assert await fleet.stocks() == {"tea": kept}
+
+
+@simulated
+async def test_a_node_that_was_down_takes_the_chosen_state_from_a_snapshot():
+    async with Stores(*[gambling] * 3, retained_entries=1) as fleet:
+        node = await split(fleet)
+        await fleet.stop("n3")
+        await fleet.record(Keep("n1"))
+        await fleet.copied("n2")
+        await pass_time(1)
+        await node.snapshot()
+        await fleet.start("n3")
+        assert await fleet.nodes["n3"].read(stock) == await node.read(stock)
