@@ -126,7 +126,8 @@ def record_after(record: MachineRecord, verdict: Verdict, entry: Entry) -> Machi
             listed = (*record.abandoned, verdict)[-LISTED_MAX:]
             return replace(record, abandoned=listed, abandoned_count=record.abandoned_count + 1)
         case Abandoned():
-            return replace(record, failed_migration=verdict)
+            # The next try may come with another release, and the operator chooses its moment again.
+            return replace(record, failed_migration=verdict, allowed_version=0)
         case Split(what):
             return replace(record, split=what, split_index=entry.index, scan=None)
         case Keep():

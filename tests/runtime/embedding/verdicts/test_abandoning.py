@@ -237,3 +237,18 @@ async def test_an_operator_can_say_when_the_version_rises():
         assert "machine upgrade" in fleet.nodes["n1"].status.version_held_back_by["n2"]
         await Stores.record(fleet, AllowVersion(2))
         await fleet.reaches(2)
+
+
+@simulated
+async def test_the_word_for_a_migration_that_has_failed_does_not_hold_for_the_next_release():
+    async with Stores(faulty, hold_version=True) as fleet:
+        await asyncio.gather(*map(fleet.nodes["n1"].propose, ["tea", "milk"]))
+        await fleet.deploy(fleet.release(faulty, migrations=[UNIQUE]), "n1")
+        await fleet.leader()
+        await fleet.record(AllowVersion(2))
+        assert "migration-failed" in await fleet.findings()
+        await fleet.deploy(fleet.release(faulty, migrations=[""]), "n1")
+        await pass_time(2)
+        assert "machine upgrade" in fleet.nodes["n1"].status.version_held_back_by["n1"]
+        await fleet.record(AllowVersion(2))
+        await fleet.reaches(2)
