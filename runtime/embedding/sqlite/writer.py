@@ -122,9 +122,12 @@ class Writer(Connection):
                     raise fault
             if self._changed_schema and self.failure is None:
                 self._finish_schema()
-        except BaseException:
+        except BaseException as error:
             self.row_sum, self.written.is_behind = 0, False
             self._control("ROLLBACK TO command")
+            if not isinstance(error, Exception | KeyboardInterrupt):
+                # A call of sys.exit or an extension's panic happens on every node, and would stop them all.
+                raise RuntimeError(f"{type(error).__name__}: {error}") from error
             raise
         finally:
             self._control("RELEASE command")

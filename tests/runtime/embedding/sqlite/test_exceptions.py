@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from contextlib import suppress
 from datetime import UTC, datetime
 
@@ -41,6 +42,7 @@ FAULTS = [
     (lambda db: {}[db.execute("INSERT INTO t (k) VALUES (5), (6) RETURNING k")], KeyError, "Cursor"),
     (lambda db: datetime.fromtimestamp(10**18, UTC), (OSError, ValueError, OverflowError), "large|range"),
     (recurse, RecursionError, "depth"),
+    (lambda db: sys.exit("bad input"), RuntimeError, "SystemExit: bad input"),
     ("SELECT * FROM missing", sqlite3.OperationalError, "missing"),
     ("ALTER TABLE notes DROP body", sqlite3.OperationalError, "drop"),
     ("DELETE FROM notes", sqlite3.DatabaseError, "full-text index"),
