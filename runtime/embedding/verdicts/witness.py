@@ -249,7 +249,8 @@ class Witness(LoopObserver):
         # If a command gives another outcome on each fresh copy, then the program is not deterministic.
         repeats = index not in scans and self._repair.standing.copies >= COPIES_MAX
         doubts = not known.firm and self._loop.raft.is_voter and index not in self._docket.abandoned
-        self.give_way(index, difference, disputes=same_build and (repeats or doubts))
+        # Another build can explain another outcome. It cannot explain other rows after the same outcomes.
+        self.give_way(index, difference, disputes=(same_build or index in scans) and (repeats or doubts))
 
     def _applied_anyway(self, index: int) -> None:
         if index > self._docket.record.split_index:

@@ -66,9 +66,14 @@ async def test_a_scan_finds_rows_that_no_command_touches_and_the_verdict_outlast
         assert await fleet.nodes["n3"].read(lambda db: db.execute("SELECT * FROM idle").fetchall()) == [("kept",)]
 
 
+def taking_anew(db, context: ApplyContext, item: str) -> int:
+    return taking(db, context, item)
+
+
+@pytest.mark.parametrize("sound", [taking, taking_anew])
 @simulated
-async def test_a_copy_and_its_source_do_not_outvote_a_sound_node():
-    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
+async def test_a_copy_and_its_source_do_not_outvote_a_sound_node(sound):
+    async with Stores(taking, sound, taking, retained_entries=0) as fleet:
         await fleet.transfer_leadership("n1")
         await fleet.nodes["n1"].propose("give")
         await pass_time(3)
