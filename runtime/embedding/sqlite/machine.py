@@ -180,7 +180,8 @@ class SqliteMachine(DiskStateMachine[C, R]):
         try:
             return db.lend(context, self._annotated_apply, (db, context, command))
         except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError) as error:
-            raise ProposalRejected(str(error)) from error
+            # The frames in its traceback refer to it. Many such cycles would make the garbage collector pause the loop.
+            raise ProposalRejected(str(error)) from error.with_traceback(None)
         except StateDamaged as error:
             raise self._unless_damaged() from error
 

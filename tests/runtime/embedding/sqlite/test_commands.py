@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import sqlite3
 import sys
+import weakref
 from contextlib import suppress
 
 import pytest
@@ -256,3 +258,19 @@ def test_temporary_objects_cannot_be_counted_from_version_2_of_the_rules(machine
     machine.apply(under(1), sql := f"SELECT count(*) FROM {table}")
     with pytest.raises(ProposalRejected, match="differs between nodes"):
         machine.apply(under(2), sql)
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO counted VALUES (1, NULL)", "SELECT random()"])
+def test_a_rejected_proposal_is_freed_without_the_garbage_collector(machine, sql):
+    def proposal(db):
+        db.execute(sql)
+
+    reference = weakref.ref(proposal)
+    gc.disable()
+    try:
+        with suppress(ProposalRejected):
+            machine.apply(CONTEXT, proposal)
+        del proposal
+        assert reference() is None
+    finally:
+        gc.enable()
