@@ -143,7 +143,7 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if node.low_disk:
         yield found("low-disk", f"{node.node} has {node.low_disk}", "free space outside its data directory")
     if node.snapshot_error:
-        message = f"its log is not compacted, because {node.snapshot_error}"
+        message = f"its last snapshot has failed, because {node.snapshot_error}"
         yield found("snapshot-failed", message, "fencepost explain SNAPSHOT_FAILED")
     if node.stuck_queries:
         message = f"queries do not end although their callers have gone: {'; '.join(node.stuck_queries)}"

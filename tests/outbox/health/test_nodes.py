@@ -150,5 +150,5 @@ def test_an_error_that_names_a_file_in_another_encoding_is_reported_and_stops_no
     node.snapshots.error = "caf\udce9.py raised"
     world.advance(2)
     assert [each.message for each in world.leader().health.findings()] == [
-        r"its log is not compacted, because caf\udce9.py raised"
+        r"its last snapshot has failed, because caf\udce9.py raised"
     ]
