@@ -145,6 +145,9 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if node.snapshot_error:
         message = f"its last snapshot has failed, because {node.snapshot_error}"
         yield found("snapshot-failed", message, "fencepost explain SNAPSHOT_FAILED")
+    if node.rewrite and node.rewrite.state == "failed":
+        message = f"{node.node} has not shrunk its file: {node.rewrite.reason}"
+        yield found("shrink-failed", message, "remove the cause, then:  fencepost machine shrink")
     if node.stuck_queries:
         message = f"queries do not end although their callers have gone: {'; '.join(node.stuck_queries)}"
         yield found("stuck-queries", message, "correct them, and restart its program")

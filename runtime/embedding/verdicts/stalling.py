@@ -20,6 +20,7 @@ from functools import partial
 from ....api.cluster import TransferLeader
 from ....api.handlers.transfer import TransferCalls
 from ....base.logs import get_logger
+from ....base.units import SECOND
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Stalled
 from ....raft.core.quorum import VoteResult, vote_result
@@ -37,6 +38,8 @@ _LOG = get_logger("fencepost.node")
 
 REPORT_LIFE_TIMEOUTS = 3
 """A report counts for this many election timeouts. Without a leader, a node's loop may rest for two."""
+REWRITE_LAG_NS = 60 * SECOND
+"""For how long a leader that rewrites its file may lag before it hands over. Its disk may be hanging."""
 
 
 class StallWatch(LoopObserver):
@@ -55,7 +58,7 @@ class StallWatch(LoopObserver):
         self._transfers = transfers
         self._randomness = randomness
         self._logged = ""
-        self._report_at = self._hand_over_at = self._untroubled_at = 0
+        self._report_at = self._hand_over_at = self._untroubled_at = self._excused_until = 0
         self._last_index_at_start = loop.raft.log.last_index
         self._heard = PeerReports[Stalled](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
         self._stopping = False
@@ -100,7 +103,7 @@ class StallWatch(LoopObserver):
         if not self._trouble():
             if self._report_at:
                 self._tell(Stalled("", 0, False, False))
-            self._untroubled_at, self._report_at = now, 0
+            self._untroubled_at, self._report_at, self._excused_until = now, 0, now + REWRITE_LAG_NS
             return
         if failure is not None and not failure.version and self._majority_has_applied(failure):
             loop.soon(partial(self._stop, failure))
@@ -112,7 +115,8 @@ class StallWatch(LoopObserver):
         if now >= self._report_at:
             self._report_at = now + loop.raft.options.heartbeat_interval
             self._tell(self.reports()[loop.raft.node_id])
-        if (rewrite := self._staging.host.rewrite) and rewrite.state == "running" and not reason:
+        rewrite = self._staging.host.rewrite
+        if rewrite and rewrite.state == "running" and not reason and now < self._excused_until:
             # An operator has asked for this pause, and the others have it too. Catching up then takes a moment.
             self._untroubled_at = now + LAG_TIMEOUTS * loop.raft.options.election_timeout
         # By this time, a member that lags for the same reason, such as a long migration, has said so.

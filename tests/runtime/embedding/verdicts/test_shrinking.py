@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 from fencepost import ApplyContext, SqliteMachine, WrongState
 from fencepost.api.machine import GetMachine, ShrinkMachine
 from fencepost.runtime.embedding.sqlite import database, rewriting
+from fencepost.runtime.embedding.verdicts import stalling
 from fencepost.testing import Cluster
 
 from ....waiting import eventually_async
@@ -134,6 +135,44 @@ async def test_a_leader_keeps_its_office_and_serves_stale_reads_during_a_long_re
         assert (node.status.role, node.status.term) == ("leader", term)
 
 
+@pytest.mark.endure
+async def test_a_leader_whose_rewrite_hangs_is_reported_and_hands_over(monkeypatch):
+    vacuum, may_end = rewriting._vacuum, threading.Event()
+    monkeypatch.setattr(stalling, "REWRITE_LAG_NS", 0)
+    async with cluster_of(3, election_timeout_s=1, heartbeat_s=0.1) as cluster:
+        await cluster.transfer_leadership("n1")
+        await cluster.nodes["n1"].propose("INSERT INTO t VALUES (1)")
+        monkeypatch.setattr(
+            rewriting, "_vacuum", lambda db, *more: (db.path.stem != "n1" or may_end.wait(60)) and vacuum(db, *more)
+        )
+        try:
+            await ask(cluster, ShrinkMachine())
+            await reach(cluster, "running", "done", "done")
+            await cluster.nodes["n2"].propose("INSERT INTO t VALUES (2)", id="a", timeout_s=30)
+            await eventually_async(lambda: cluster.nodes["n1"].status.leader in ("n2", "n3"))
+            health = cluster.nodes[cluster.nodes["n1"].status.leader]._started.server.health
+            await eventually_async(lambda: any("n1 is stalled" in each.message for each in health.findings()))
+        finally:
+            may_end.set()
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_failed_rewrite_is_a_finding_until_the_next_one_has_succeeded(monkeypatch):
+    async with cluster_of(2) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+        await node.propose("INSERT INTO t VALUES (1)")
+        monkeypatch.setattr(rewriting, "SPARE_BYTES", 1 << 60)
+        await ask(cluster, ShrinkMachine())
+        await reach(cluster, "failed", "failed")
+        found = sorted((each.name, each.cause, each.severity) for each in node._started.server.health.findings())
+        assert found == [(name, "shrink-failed", "attention") for name in cluster.names]
+        monkeypatch.undo()
+        await ask(cluster, ShrinkMachine())
+        await reach(cluster, "done", "done")
+        assert not node._started.server.health.findings()
+
+
 @pytest.mark.slow
 async def test_the_command_says_what_each_node_has_done_and_its_remedy_works(monkeypatch):
     monkeypatch.setattr(database, "NEW_FILE", "PRAGMA auto_vacuum = NONE")  # As in release 0.6.0.
@@ -153,6 +192,7 @@ async def test_the_command_says_what_each_node_has_done_and_its_remedy_works(mon
         said = await cli(cluster, "machine", "shrink", exits=8)
         assert "n1 has rewritten its file: 5.7 MiB -> 0.0 MiB\nn2 goes on with its old file: it needs 64 MiB in" in said
         assert "the old file is still in use on n2" in said
+        assert "n2 has not shrunk its file" in await cli(cluster, "check", "health", "--strict", exits=8)
         await cluster.nodes["n2"].propose("INSERT INTO t VALUES (1)")
         monkeypatch.undo()
         members = json.loads(await cli(cluster, "machine", "shrink", "-o", "json"))["members"]
