@@ -19,6 +19,7 @@ from ..state.follow_ups import find_command
 from ..state.machine import OutboxMachine
 from ..state.record import AT_REST, CommandRecord
 from .coordinator import EffectsCoordinator
+from .policy import OnDead
 from .scans import SLICE, Scan, in_slices
 
 UNDEFINED_NAMES_MAX = 100
@@ -148,6 +149,7 @@ class ProgressWatch(LoopObserver):
             runs=self._machine.runs,
             term=self._loop.raft.current_term,
             resumed_ns=self._loop.applier.cluster.resumed_ns.get(name, 0),
+            dead_blocks=managed is not None and managed.definition.dispatch.on_dead is OnDead.BLOCK,
             interval_ns=managed.definition.dispatch.interval_ns if managed else 0,
             limited_ns=session.dispatcher.rate.began_ns if session else self._effects.now_ns(),
             snapshot_ns=self._snapshot_ns,

@@ -44,10 +44,11 @@ class ResourceProgress:
         """The last time at which an attempt ended its command."""
         self._endings: list[tuple[int, int]] = []
         """Pairs of the time at which such a command was due, and the time at which it ended. Both are ascending."""
-        self._lanes: dict[str, list[tuple[int, int]]] = {}
+        self._lanes: dict[tuple[str, bool], list[tuple[int, int]]] = {}
         """For each lane, pairs of the position of a command that has ended, and the time. Both are ascending.
 
-        An attempt ends only the first command of a lane, but an operator or a deadline can end any.
+        An attempt ends only the first command of a lane, but an operator or a deadline can end any. The commands that
+        were dead letters until then are kept apart, under the lane and True, because not every lane waits for them.
         """
 
     def record(self, changed: Sequence[CommandRecord], index: int, pending: Collection[CommandRecord]) -> None:
@@ -65,12 +66,13 @@ class ResourceProgress:
             if command.lane and _has_ended(rows):
                 # A redrive may have moved the command to the end of its lane since then.
                 position = command.lane_position if command.lane_position <= index else command.index
-                self._add_lane_ending(command.lane, position, time_ns, by_attempt=_has_run_to_its_end(rows))
+                lane = command.lane, rows[-2].state == CommandState.DEAD
+                self._add_lane_ending(lane, position, time_ns, by_attempt=_has_run_to_its_end(rows))
             if _has_run_to_its_end(rows):
                 self._add_ending(max(command.submitted_ns, command.not_before_ns))
         if len(self._lanes) > 4 * len(pending):
             waiting = {each.lane for each in pending}
-            self._lanes = {lane: endings for lane, endings in self._lanes.items() if lane in waiting}
+            self._lanes = {lane: endings for lane, endings in self._lanes.items() if lane[0] in waiting}
 
     def recall(self, due_ns: int, ended_ns: int) -> None:
         """Note an ending from a snapshot, unless a later one is known."""
@@ -78,7 +80,7 @@ class ResourceProgress:
             self.ended_ns = ended_ns
             self._add_ending(due_ns)
 
-    def _add_lane_ending(self, lane: str, position: int, time_ns: int, *, by_attempt: bool) -> None:
+    def _add_lane_ending(self, lane: tuple[str, bool], position: int, time_ns: int, *, by_attempt: bool) -> None:
         endings = self._lanes.setdefault(lane, [])
         while endings and (endings[-1][0] >= position or by_attempt):
             endings.pop()
@@ -100,9 +102,9 @@ class ResourceProgress:
         position = bisect_right(self._endings, joined_ns, key=itemgetter(0))
         return self._endings[position - 1][1] if position else 0
 
-    def lane_moved_ns(self, command: CommandRecord) -> int:
-        """The last time at which an earlier command of this one's lane ended."""
-        endings = self._lanes.get(command.lane, ())
+    def lane_moved_ns(self, command: CommandRecord, *, by_dead_letter: bool = False) -> int:
+        """The last time at which an earlier command of this one's lane ended, or an earlier dead letter was settled."""
+        endings = self._lanes.get((command.lane, by_dead_letter), ())
         position = bisect_left(endings, command.lane_position, key=itemgetter(0))
         return endings[position - 1][1] if position else 0
 
@@ -116,6 +118,8 @@ class WaitSearch:
     term: int
     resumed_ns: int
     """When the resource's last pause ended."""
+    dead_blocks: bool
+    """Whether a lane waits for its dead letters."""
     interval_ns: int
     """The rate limit's time between attempts."""
     limited_ns: int
@@ -145,6 +149,8 @@ class WaitSearch:
         progress = self.progress
         opened_ns, attempts = self.runs.get(command.index) or run_in_history(command)
         due_ns = max(opened_ns, command.not_before_ns, self.resumed_ns, progress.lane_moved_ns(command))
+        if self.dead_blocks:
+            due_ns = max(due_ns, progress.lane_moved_ns(command, by_dead_letter=True))
         if len(attempts) >= KEEPS_FAILING_FROM:
             # Its earlier retries may have waited for their turn, and that was not its fault while the line moved.
             *_, retried_ns, failing_ns = attempts

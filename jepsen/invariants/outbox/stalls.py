@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ....base.levels import RESUMED_LEVEL
 from ....base.units import MILLISECOND, SECOND
+from ....outbox.dispatch.policy import OnDead
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import AT_REST, CommandRecord, HistoryRow
 from ....outbox.status import Finding, Severity
@@ -46,6 +47,7 @@ class _Ending(NamedTuple):
     lane: str
     position: int
     by_attempt: bool
+    was_dead: bool
 
 
 class _Wait(NamedTuple):
@@ -118,7 +120,8 @@ class StallsAreReported(Property):
         if has_moved and history[-1].state in AT_REST:
             due_ns, by_attempt = _first_due_ns(command), history[-2].state == CommandState.DISPATCHED
             position = command.lane_position if command.lane_position <= index else command.index  # Before a redrive.
-            ending = _Ending(index, history[-1].time_ns, due_ns, command.lane, position, by_attempt)
+            was_dead = history[-2].state == CommandState.DEAD
+            ending = _Ending(index, history[-1].time_ns, due_ns, command.lane, position, by_attempt, was_dead)
             self._endings[command.resource].append(ending)
 
     # -- judging ------------------------------------------------------------------------------------
@@ -145,14 +148,15 @@ class StallsAreReported(Property):
                     raise self.broken(f"{command.operation_id!r} has stalled, and {leader} does not report it")
         self._check_rows(leader, found)
 
-    def _wait_of(self, command: CommandRecord, now_ns: int) -> _Wait:
+    def _wait_of(self, leader: SimNode, command: CommandRecord, now_ns: int) -> _Wait:
         known = self._rows[command.index] | {row.index: row for row in command.history}
         rows = [known[index] for index in sorted(known) if index <= self._judged_index]
         start = max((at + 1 for at, row in enumerate(rows[:-1]) if row.state in AT_REST), default=0)
         dispatches = {row.attempt: row.time_ns for row in reversed(rows[start:]) if row.state == "dispatched"}
         attempts = sorted(dispatches.values())
         in_lane = (each for each in self._endings_of(command.resource) if command.lane and each.lane == command.lane)
-        ahead = (each.time_ns for each in in_lane if each.position < command.lane_position)
+        awaited = (each for each in in_lane if not each.was_dead or _dead_blocks(leader, command.resource))
+        ahead = (each.time_ns for each in awaited if each.position < command.lane_position)
         due_ns = max(rows[start].time_ns, command.not_before_ns, self._last_resumed(command.resource)[0], *ahead)
         is_its_turn = attempts and (command.state is CommandState.DISPATCHED or command.next_try_ns > now_ns)
         is_in_line = not is_its_turn and len(attempts) < FAILING_FROM
@@ -172,7 +176,7 @@ class StallsAreReported(Property):
 
     def _last_excused_ns(self, leader: SimNode, command: CommandRecord) -> int:
         """The latest time at which the command can be said to have advanced."""
-        due_ns, attempts, joined_ns = self._wait_of(command, leader.effects.now_ns())
+        due_ns, attempts, joined_ns = self._wait_of(leader, command, leader.effects.now_ns())
         if len(attempts) >= FAILING_FROM:
             return max(due_ns, attempts[FAILING_FROM - 1])
         if not joined_ns:
@@ -190,7 +194,7 @@ class StallsAreReported(Property):
         resumed_ns, level = self._last_resumed(name)
         if limit_ns < resumed_ns <= snapshot_ns and level < RESUMED_LEVEL:
             return ""  # The snapshots of this level do not say when a pause has ended.
-        due_ns, attempts, joined_ns = self._wait_of(command, now_ns)
+        due_ns, attempts, joined_ns = self._wait_of(leader, command, now_ns)
         # A snapshot lacks most endings. After a few elections, a command gets no benefit of the doubt for them.
         is_doubted = leader.raft.current_term >= command.term + ELECTIONS_EXCUSED
         if is_doubted and limit_ns < snapshot_ns and self._ended_ns(name, joined_ns or math.inf) <= snapshot_ns:
@@ -229,6 +233,11 @@ def _is_paused(leader: SimNode, resource: str) -> bool:
 def _interval_ns(leader: SimNode, resource: str) -> int:
     managed = leader.effects.managed.get(resource)
     return managed.definition.dispatch.interval_ns if managed else 0
+
+
+def _dead_blocks(leader: SimNode, resource: str) -> bool:
+    managed = leader.effects.managed.get(resource)
+    return managed is not None and managed.definition.dispatch.on_dead is OnDead.BLOCK
 
 
 def _firsts(leader: SimNode, resource: str) -> Iterator[CommandRecord]:

@@ -259,6 +259,24 @@ def test_discarding_an_old_dead_letter_is_no_progress():
         assert shop.stalled() == ["waiting"]
 
 
+@pytest.mark.parametrize("snapshot", [False, True])
+@pytest.mark.parametrize(("on_dead", "stalled"), [(OnDead.CONTINUE, ["next"]), (OnDead.BLOCK, [])])
+def test_discarding_a_dead_letter_advances_its_lane_only_if_it_has_blocked_it(on_dead, stalled, snapshot):
+    with Shop(Retryable("503"), attempts=1, on_dead=on_dead) as shop:
+        shop.active_leader()
+        shop.order("bad", lane="k")
+        shop.order("next", lane="k", effect="refund")
+        shop.advance(0.2)
+        for _ in range(CRASH_LOOP_TERMS):
+            shop.replace_leader()
+        shop.advance(STALL_S + 1)
+        assert shop.stalled() == ["next"]
+        shop.reply(shop.leader(), "command.discard", id="bad")
+        if snapshot:
+            shop.replace_leader(snapshot=True)
+        assert shop.stalled() == stalled
+
+
 def test_findings_for_undefined_names_are_bounded():
     with Shop() as shop:
         shop.active_leader()
