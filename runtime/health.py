@@ -113,6 +113,7 @@ class HealthMonitor(LoopObserver):
         messages = self._sources.records.messages()
         sources = {name: each.facts(now_ns, self._stall_after_ns) for name, each in self._sources.health().items()}
         sources |= {name: SourceFacts(defined=False, counted=True) for name in messages.log.vanished if applied}
+        queued = next(iter(self._machine.index_queue.values()), None)
         facts = Facts(
             now_ns=now_ns,
             stall_after_ns=self._stall_after_ns,
@@ -121,6 +122,7 @@ class HealthMonitor(LoopObserver):
             enqueued_needs_upgrade=applied
             and self._machine.level < ENQUEUED_LEVEL
             and self._machine.unplaced != Unplaced(),
+            queued_since_ns=queued.time_ns if queued and measures else None,
             overbooked=self._admission.overbooked() if leads else (),
             time_error_ns=loop.cluster_time.error_ns(),
             resources=resources,

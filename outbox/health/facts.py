@@ -196,6 +196,8 @@ class Facts:
     """Whether a new leader has yet to apply its log, or to measure the progress of its commands."""
     enqueued_needs_upgrade: bool = False
     """Whether what a state machine has enqueued waits for a higher feature level."""
+    queued_since_ns: int | None = None
+    """Since when the first follow-up, or the first item that a state machine has enqueued, has waited for its index."""
     overbooked: Sequence[str] = ()
     """The resources that have so many scheduled commands that the leader refuses proposals."""
     time_error_ns: int = 0

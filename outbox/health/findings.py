@@ -68,14 +68,21 @@ def without_echoes(findings: list[Finding]) -> list[Finding]:
 def _stalls(facts: Facts) -> Iterator[Finding]:
     """The rule of progress."""
     limit_ns, span = facts.now_ns - facts.stall_after_ns, format_duration(facts.stall_after_ns)
+    is_queue_reported = facts.enqueued_needs_upgrade
     for name, resource in facts.resources.items():
         if wait := _stalled(resource, facts):
+            is_queue_reported |= not wait.command.index
             message = f"{_named(wait.command)} has not advanced for over {span}: {resource.explanation}"
             message += f"; its last error: {wait.command.error}" if wait.command.error else ""
             operation_id = wait.command.operation_id
             remedy = suggested("command show", operation_id, "--history")
             yield Finding("resource", name, Severity.DEGRADED, "stalled", message, remedy, operation_id)
     has_halted = any(halts for *_, halts in facts.disagreements)
+    # The queue for log indexes may begin with cancellations, repeats or the commands of a paused resource.
+    if facts.queued_since_ns is not None and facts.queued_since_ns <= limit_ns and not is_queue_reported:
+        message = f"follow-ups, or what the state machine has enqueued, have not entered the log for over {span}"
+        remedy = "" if has_halted else "fencepost cluster step-down"
+        yield Finding("cluster", facts.cluster_id, Severity.DEGRADED, "stalled", message, remedy)
     for name, source in facts.sources.items():
         if source.waiting_since_ns is not None and source.waiting_since_ns <= limit_ns:
             message = f"the rows of its table have not advanced for over {span}"

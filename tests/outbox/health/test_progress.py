@@ -1,10 +1,12 @@
 """The rule of progress, with every known cause removed from the health function."""
 
+from functools import partial
+
 import pytest
 
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.dispatch.policy import DispatchPolicy, OnDead, RetryPolicy
-from fencepost.outbox.dispatch.progress_watch import UNDEFINED_NAMES_MAX
+from fencepost.outbox.dispatch.progress_watch import QUEUED_EXAMINED, UNDEFINED_NAMES_MAX
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.dispatch.scans import SLICE
 from fencepost.outbox.dispatch.sources import SourceGate
@@ -15,6 +17,7 @@ from fencepost.outbox.health.progress import CRASH_LOOP_TERMS, RATE_RESTARTS
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, Enqueued, Uncertain, encode
+from fencepost.outbox.state.enqueued import add_enqueued
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.outbox.state.record import AT_REST
 from fencepost.raft.core.events import TakeSnapshot
@@ -195,6 +198,28 @@ def test_cancellation_that_gets_no_log_index_does_not_make_its_finished_command_
         cancellation = Enqueued(1, 0, 1, leader.loop.cluster_time_ns(), "order-1", cancels=True)
         leader.machine.index_queue["\n1:0"] = cancellation
         shop.advance(STALL_S + 1)
+        assert [(each.subject, each.command) for each in leader.health.findings()] == [("cluster", "")]
+
+
+@pytest.mark.parametrize("hidden_by", ["cancellations", "a pause"])
+def test_queue_that_gets_no_log_indexes_is_reported_whatever_it_begins_with(hidden_by):
+    with Shop() as shop:
+        leader = shop.active_leader()
+        leader.effects.acting._follow_ups.enqueue = lambda: None
+        if hidden_by == "a pause":
+            shop.reply(leader, "resource.pause", name="ledger")
+        made = partial(Enqueued, 1, term=1, time_ns=leader.loop.cluster_time_ns())
+        cancellations = QUEUED_EXAMINED if hidden_by == "cancellations" else 0
+        add_enqueued(leader.machine, [made(at, id="gone", cancels=True) for at in range(cancellations)])
+        add_enqueued(leader.machine, [made(cancellations, id="a", resource="ledger", effect="credit", payload=b"{}")])
+        shop.advance(STALL_S - 1)
+        assert shop.alarms() == []
+        shop.advance(2)
+        [stall] = [each for each in leader.health.findings() if each.cause == "stalled"]
+        assert (shop.alarms(), stall.remedy) == ([stall.message], "fencepost cluster step-down")
+        leader.loop.step_down("the remedy")
+        shop.until(lambda: leader.record("a"))
+        shop.advance(1)
         assert shop.stalled() == []
 
 
