@@ -278,8 +278,9 @@ class SourceCoordinator(LoopObserver):
         return {name: self._status(name, source) for name, source in self.sources.items()}
 
     def _status(self, name: str, source: Source) -> SourceStatus:
-        relay, health = self._running.get(name, (None, None))
-        progress = relay.progress if relay else RelayProgress("follower" if self._effects.token is None else "waiting")
+        _, health = self._running.get(name, (None, None))
+        idle_state = "follower" if self._effects.token is None else "waiting"
+        progress = health.progress if health else RelayProgress(idle_state)
         survey = progress.survey
         return SourceStatus(
             kind=source.kind,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import copy
+
 from ...base.units import SECOND
 from ...base.values import encodable
 from ...outbox.dispatch.health import HealthTracker
@@ -23,7 +25,9 @@ class SourceHealth:
     def __init__(self, name: str, progress: RelayProgress, now_ns: int, exchange: Exchange | None = None) -> None:
         self._exchange = exchange
         self.tracker = HealthTracker(name, now_ns, subject="source")
-        self._progress = progress
+        self._live = progress
+        self.progress = copy(progress)
+        """The progress at the last assessment. The status shows this one, so that its counts fit its health."""
         self._counts = (0, 0, 0)
         self._survey: Survey | None = None
         self._read_ns = self._surveyed_ns = self._first_row_ns = now_ns
@@ -33,7 +37,8 @@ class SourceHealth:
         """Since when rows have been held back, by the resource that lacks room."""
 
     def facts(self, now_ns: int, stall_after_ns: int) -> SourceFacts:
-        progress, survey = self._progress, self._progress.survey
+        progress = self.progress = copy(self._live)
+        survey = progress.survey
         self._observe(survey, now_ns)
         # The application may have deleted the rows that were held back.
         holding = progress.holding if survey is None or _has_due_rows(survey) else {}
@@ -61,13 +66,13 @@ class SourceHealth:
         return facts
 
     def _why_uncounted(self, limit_ns: int) -> str:
-        if self._progress.count_failures >= COUNT_FAILURES:
-            return self._progress.count_error
-        began_ns = self._progress.counting_since_ns
+        if self.progress.count_failures >= COUNT_FAILURES:
+            return self.progress.count_error
+        began_ns = self.progress.counting_since_ns
         return "the count does not finish" if began_ns and began_ns <= limit_ns else ""
 
     def _observe(self, survey: Survey | None, now_ns: int) -> None:
-        progress, before = self._progress, self._counts
+        progress, before = self.progress, self._counts
         self._counts = (progress.reads, progress.relayed, progress.errors)
         reads, relayed, errors = (new - old for new, old in zip(self._counts, before, strict=True))
         if reads or errors:
@@ -85,16 +90,16 @@ class SourceHealth:
         """The age of a row comes from the table, so that it outlasts a restart."""
         if survey is None or survey.first_ready is None or not _has_due_rows(survey):
             return max(self._read_ns, self._surveyed_ns)
-        if survey.scheduled and self._progress.reads:
+        if survey.scheduled and self.progress.reads:
             return self._read_ns  # The due rows may be behind scheduled ones of their lanes.
-        if self._progress.holding or self._progress.postponing:
+        if self.progress.holding or self.progress.postponing:
             return self._first_row_ns  # The oldest row may be held back. Its resource's own progress is measured.
-        if self._progress.relayed and self._surveyed_ns < self._first_row_ns + FIRST_ROW_NS:
+        if self.progress.relayed and self._surveyed_ns < self._first_row_ns + FIRST_ROW_NS:
             return self._first_row_ns
         return self._surveyed_ns - int(survey.oldest_s * SECOND)
 
     def reading(self, now_ns: int) -> Health:
-        health, survey = self.tracker.reading(now_ns), self._progress.survey
+        health, survey = self.tracker.reading(now_ns), self.progress.survey
         if survey and survey.backlog > survey.scheduled:
             health.oldest_ns = max(now_ns - int(max(survey.oldest_s, 0) * 1e9), 1)
         return health

@@ -14,6 +14,7 @@ from fencepost.runtime.sources.table import Owner, Survey
 from fencepost.runtime.sources.window import Pause
 
 from ...waiting import eventually_async
+from .recovering import working_shop
 from .support import only_postgres
 
 S = 1_000_000_000
@@ -63,6 +64,22 @@ def test_old_rows_are_no_stall_while_a_new_leader_makes_its_first_read():
 
     assert causes(FIRST_READ_NS - 1) == ["starting"]
     assert causes(FIRST_READ_NS) == ["stalled", "starting"]
+
+
+def test_status_shows_the_counts_on_which_its_health_rests():
+    with working_shop() as shop:
+        node = shop.node("n1")
+
+        def shown():
+            status = node.sources.status()["shop"]
+            return status.refused, status.health.state
+
+        node.health.findings()
+        # The relay's thread can store a new count at any moment, also while a status is being put together.
+        node.sources.relay("shop").progress.survey = Survey(1, 1, 1, 0, None, None, [(7, "a", "db", "", "no")])
+        assert shown() == (0, "ok")
+        node.health.findings()
+        assert shown() == (1, "degraded")
 
 
 def other_table(shop):

@@ -69,7 +69,6 @@ async def test_bad_row_blocks_only_its_lane_until_repaired(shop):
         )
         await eventually_async(lambda: len(shop.charged) == 19)
         assert all(shop.charged.index(lane, 3) < shop.charged.index(100 + lane) for lane in range(8))
-        await shop.status(backlog=0)  # The health in this answer may rest on the previous count.
         assert (await shop.status(backlog=0, refused=0, oldest_s=0))["health"]["state"] == "ok"
 
 
@@ -227,7 +226,6 @@ async def test_the_backlog_of_a_stalled_resource_stays_in_the_source_table(shop,
         assert health["last_error"].startswith(f"due rows wait in the table, because {'lane' if lane else 'resource'}")
         shop.execute("CREATE TABLE books(id text)")
         await eventually_async(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
-        await shop.status(backlog=0)  # The health in this answer may rest on the previous count.
         assert (await shop.status(backlog=0))["health"]["state"] == "ok"
 
 
