@@ -356,7 +356,8 @@ class Relay:
         try:
             command = command_of(row)
         except CommandInvalid as error:
-            return error
+            # The error's traceback leads to the batch, which would hold the error until the garbage collector runs.
+            return CommandInvalid(error.message)
         if qualified(row.resource, row.effect) not in self._effects:
             return NotFound(f"the leader has no resource {row.resource!r} with an effect {row.effect!r}")
         return Submission(command, encode(command), receipt)
