@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qs
 
 from ...base.logs import get_logger
 from ...base.token import FencingToken
@@ -73,10 +74,12 @@ class RedisResource(LedgerAdapter):
         self._templates = {effect: Template(name, effect, each.commands) for effect, each in settings.effects.items()}
         undo = sorted({needed for each in self._templates.values() for needed in each.undo_commands})
         probes = [(command, f"{prefix}probe", *rest) for command, *rest in map(str.split, undo)]
-        self._address = place_of(settings.address(environment))
+        url = settings.address(environment)
+        # The query may choose the database too, and for a Unix socket nothing else does.
+        self._address = " ".join([place_of(url), *parse_qs(url.partition("?")[2]).get("db", ())])
         self._connection = RedisConnection(
             name,
-            settings.address(environment),
+            url,
             connect_ns=settings.connect_timeout_ns,
             answer_ns=settings.answer_timeout_ns,
             assume_durable=settings.assume_durable,
