@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from fencepost.base.errors import ResourceUnavailable
+from fencepost.jepsen.sim.effects import ResourceClient
 from fencepost.outbox.state.codec import OPERATION_ID_BYTES_MAX
 from fencepost.outbox.state.follow_ups import follow_ups_of
 from fencepost.outbox.state.on_end import OnEnd
@@ -228,3 +230,20 @@ def test_redone_command_and_its_new_follow_ups_name_their_first_executions(shop)
     shop.put_database(saved)
     shop.repair(cancel=False)
     assert [redone_execution(machine, each) for each in latest()] == first
+
+
+@pytest.mark.parametrize("has_lost_rows", [False, True])
+def test_retried_handler_marks_its_rows_if_its_first_attempt_may_be_among_the_losses(shop, monkeypatch, has_lost_rows):
+    async def unanswered_once(client, token, holder, attempts):
+        marks.extend(each._redoes for each in attempts)
+        if len(marks) == 1:
+            raise ResourceUnavailable("the connection was reset")
+        return await execute(client, token, holder, attempts)
+
+    if has_lost_rows:
+        lose(shop, "a", resource="mail")
+    execute, marks = ResourceClient.execute, []
+    monkeypatch.setattr(ResourceClient, "execute", unanswered_once)
+    shop.order("parent")
+    shop.work()
+    assert marks == ["", f"{shop.node('n1').machine.commands['parent'].index}:parent" if has_lost_rows else ""]

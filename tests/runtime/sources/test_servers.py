@@ -3,9 +3,11 @@
 import pytest
 
 from fencepost.base.errors import ResourceUnavailable
-from fencepost.jepsen.sim.effects import ResourceClient
+from fencepost.jepsen.sim.effects import QueryableClient, ResourceClient
 from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.capabilities import Occupied
+from fencepost.outbox.dispatch import ledger_check
+from fencepost.outbox.resource import Found
 from fencepost.resources.common.errors import unavailable
 from fencepost.runtime.sources.address_watch import ASK_S
 
@@ -144,6 +146,56 @@ def test_source_is_compared_again_if_the_address_has_moved_only_for_a_moment(sho
     servers.address = "other"
     shop.work(ASK_S + 1)
     assert (servers.address, shop.call("cluster.check_losses").done) == ("old", True)
+
+
+def test_query_names_its_server_and_one_that_fails_has_the_server_checked(shop, servers, monkeypatch):
+    async def query_there(client, attempt):
+        if attempt._server not in ("", servers.ledger):
+            raise unavailable("db", "another server answers")
+        return await query(client, attempt)
+
+    def found():
+        node, answers = shop.node("n1"), []
+        node.process.loop.call_soon(node.effects.acting.ask, node.machine.commands["first"], answers.append)
+        shop.work(1)
+        return answers[0] and answers[0].found
+
+    query = QueryableClient.query
+    monkeypatch.setattr(QueryableClient, "query", query_there)
+    shop.work(3)
+    assert found() is Found.APPLIED
+    servers.ledger = "other"
+    assert found() is None
+    shop.work(7)
+    assert causes(shop) == [("db", "held")]
+
+
+def test_check_that_has_let_commands_start_stops_them_when_it_meets_another_server(shop, servers, monkeypatch):
+    async def look_up(client, successes, server=""):
+        if server == "new" or "first" in [each.operation_id for each in successes]:
+            raise Occupied("running handlers have all of its slots")
+        return await answer(client, successes, server)
+
+    def one_per_page(*arguments, **options):
+        return ([each] for page in latest_finished(*arguments, **options) for each in page)
+
+    answer, latest_finished = ResourceClient._look_up_successes, ledger_check.latest_finished
+    shop.order("second")
+    shop.work()
+    monkeypatch.setattr(ResourceClient, "_look_up_successes", look_up)
+    monkeypatch.setattr(ledger_check, "latest_finished", one_per_page)
+    servers.address = ""  # No source shares the database, so only the check can hold its commands.
+    shop.kill("n1")
+    shop.order("before")
+    shop.work()
+    servers.ledger = "new"
+    shop.work(1.5)
+    shop.order("after")
+    shop.work()
+    assert (shop.executions()["before"], shop.executions()["after"]) == (1, 0)
+    monkeypatch.setattr(ResourceClient, "_look_up_successes", answer)
+    shop.work()
+    assert shop.executions()["after"] == 1
 
 
 def test_source_that_has_become_a_file_holds_no_ledger(shop, servers):
