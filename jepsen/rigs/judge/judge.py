@@ -46,8 +46,8 @@ class Judge:
         self._lost: dict[str, Work] = {}
         """What each id stood for when it was listed as lost. Its number may since belong to another order."""
 
-    def exempt(self, exemption: Exemption, works: Iterable[Work]) -> None:
-        self.evidence.grant(exemption, works, time.time())
+    def exempt(self, exemption: Exemption, works: Iterable[Work], at: float | None = None) -> None:
+        self.evidence.grant(exemption, works, at or time.time())
 
     def read(self) -> Evidence:
         """The tables are read last, so that they include the order of every effect."""

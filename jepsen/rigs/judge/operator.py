@@ -102,9 +102,13 @@ class Operator:
         dead = {command["id"]: work for command, work in self._list("dead")}
         for id in dead.keys() & self._lost_rows:
             self.run("command", "discard", id, check=True)
-        for line in self.run("-o", "jsonl", "command", "redrive", "--all", "--yes").stdout.splitlines():
+        # An order that is placed while the redrive runs may wait for all these commands, so it must count as younger.
+        began = time.time()
+        printed = self.run("-o", "jsonl", "command", "redrive", "--all", "--yes").stdout
+        for number, line in enumerate(printed.splitlines()):
             if id := json.loads(line).get("id"):
-                self._excuse_move(dead.get(id) or self._judge.work(self._show(id), self._database.tables()))
+                work = dead.get(id) or self._judge.work(self._show(id), self._database.tables())
+                self._excuse_move(work, began + number * 1e-6)
         for command, work in self._list("dead"):
             if self._providers.has_applied(work):  # The cluster redrove it, and was then restored.
                 self._resolve_as_done(command["id"])
@@ -120,9 +124,9 @@ class Operator:
             return bool(self._show(command["follows"])["follow_ups"][-1]["id"] != command["id"])
         return work.effect == "charge" and self._judge.evidence.orders[work.ticket].cancel_requested
 
-    def _excuse_move(self, work: Work) -> None:
+    def _excuse_move(self, work: Work, at: float | None = None) -> None:
         follow_up = [Work("charged", work.ticket)] if work.effect == "charge" else []
-        self._judge.exempt(Exemption.REDRIVEN, [work, *follow_up])
+        self._judge.exempt(Exemption.REDRIVEN, [work, *follow_up], at)
 
     # -- a database or a log that has gone back -------------------------------------------------------
 
