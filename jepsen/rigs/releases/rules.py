@@ -131,6 +131,9 @@ def false_alarms(history: History) -> Iterator[str]:
 
 def contradictions(history: History, final: State) -> Iterator[str]:
     """Compare all that callers and the mail server were told with a node's final state."""
+    yield from _repeats(final)
+    if history.is_excused:
+        return
     if not final.is_sound():
         yield "an altered state has won"
     rows: dict[str, list[Row]] = defaultdict(list)
@@ -139,9 +142,9 @@ def contradictions(history: History, final: State) -> Iterator[str]:
     for payment in history.payments:
         if problem := _problem_of(payment, rows[payment.id], history):
             yield f"{problem}: {payment}; the journal has {rows[payment.id]}"
-    for name, times in Counter(final.mailed).items():
-        if times > 1 or not rows[name]:
-            yield f"the ending of {name} was applied {times} times, for {len(rows[name])} payments"
+    for name in final.mailed:
+        if not rows[name]:
+            yield f"the ending of {name} was applied without its payment"
     for read in history.reads:
         if read.position < read.acknowledged:
             yield f"a read is stale: {read}"
@@ -149,12 +152,20 @@ def contradictions(history: History, final: State) -> Iterator[str]:
             yield f"a read is contradicted: {read}; the journal gives {final.balances_at(read.position)}"
 
 
+def _repeats(final: State) -> Iterator[str]:
+    """No split excuses these, because each node remembers the ids that it has applied itself."""
+    for name, times in Counter(row.id for row in final.journal).items():
+        if times > 1:
+            yield f"applied twice: {[row for row in final.journal if row.id == name]}"
+    for name, times in Counter(final.mailed).items():
+        if times > 1:
+            yield f"the ending of {name} was applied {times} times"
+
+
 def _problem_of(payment: Payment, rows: list[Row], history: History) -> str:
     told = payment.answers[0] if payment.answers else None
     if len(set(payment.answers)) > 1:
         return "a retry got another answer"
-    if len(rows) > 1:
-        return "applied twice"
     if isinstance(told, tuple) and [told] != [(row.position, row.balance) for row in rows]:
         return "a receipt is contradicted"
     if rows and (isinstance(told, str) or not payment.open_tries):

@@ -142,9 +142,8 @@ async def _judge(fleet: Fleet, callers: Callers) -> None:
     if any("PROPOSAL_ABANDONED" in each.answers for each in history.payments):
         await until("an abandoned command is reported", lambda: "abandoned" in fleet.findings)
     problems = list(false_alarms(history))
-    if not history.is_excused:
-        for name in fleet.names:
-            problems += [f"{name}: {each}" for each in contradictions(history, fleet.state_of(name))]
+    for name in fleet.names:
+        problems += [f"{name}: {each}" for each in contradictions(history, fleet.state_of(name))]
     if history.copies != copies:
         problems.append(f"copies go on in a settled cluster: {history.copies - copies}")
     if history.copies and "whole log" in history.causes and not history.causes & {"lost", *DIFFERING}:

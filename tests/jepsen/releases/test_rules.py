@@ -41,6 +41,7 @@ def test_consistent_history_passes():
         (history_of(answers=["PROPOSAL_ABANDONED"]), State(dict.fromkeys("abc", 0), [], [], []), "1 mails"),
         (history_of(), FINAL._replace(journal=[PAID, PAID]), "applied twice"),
         (history_of(), FINAL._replace(mailed=["p1", "p1"]), "was applied 2 times"),
+        (history_of(), FINAL._replace(mailed=["p2"]), "without its payment"),
         (history_of(), FINAL._replace(journal=[PAID._replace(note=ALTERED)]), "an altered state has won"),
         (history_of(), FINAL._replace(accounts={"a": 10}), "an altered state has won"),
         (history_of(reads=[Read("n2", 1, 0, dict.fromkeys("abc", 0))]), FINAL, "a read is stale"),
@@ -73,3 +74,11 @@ def test_only_a_reported_split_without_a_majority_excuses_contradictions():
     assert not History(causes={"tie", "unchecked"}).is_excused
     assert not History(causes={"unchecked"}, alarms={"split": ""}).is_excused
     assert not History(causes={"tie", "random"}, alarms={"split": ""}).is_excused
+
+
+def test_split_excuses_other_answers_but_no_repeat():
+    history = history_of(answers=[(1, 11)])
+    history.causes, history.alarms = {"tie", "unchecked"}, {"split": ""}
+    assert not list(contradictions(history, FINAL))
+    assert list(contradictions(history, FINAL._replace(journal=[PAID, PAID])))
+    assert list(contradictions(history, FINAL._replace(mailed=["p1", "p1"])))
