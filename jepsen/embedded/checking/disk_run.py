@@ -15,7 +15,8 @@ from queue import SimpleQueue
 from typing import Any, Self, TypeVar
 
 from ....base.errors import ConfigurationError
-from ....runtime.embedding.applying.applier import ProposalApplier, own_bytes
+from ....runtime.embedding.applying.applier import Orders, ProposalApplier, own_bytes
+from ....runtime.embedding.applying.program import RULES_VERSION
 from ..factories import make_machine
 from .flat import Flat, flatten
 from .kills import Image, images_during, write_image
@@ -99,6 +100,7 @@ class DiskRun:
         commands, self._results = self._script.codecs(machine)
         self._adapter = ProposalApplier(machine, commands, self._results)
         self._adapter.rejects = False  # The check looks at the cause of a rejection.
+        self._adapter.orders = Orders(rules=RULES_VERSION)  # A new cluster admits the newest rules.
         with ExitStack() as stack:
             self._thread = _Thread()
             stack.callback(self._thread.stop)

@@ -294,9 +294,17 @@ def test_the_sqlite_machine_passes_with_a_migration():
     check(in_sqlite, earlier={1: EXAMPLES}, other_processes=True)
 
 
+def test_a_statement_may_use_what_a_new_cluster_allows():
+    # The second proposal ends the check, which would otherwise take seconds.
+    note = "iif(new.item = 'tea', datetime('now'), random())"
+    trigger = f"CREATE TRIGGER noted AFTER INSERT ON stock BEGIN UPDATE stock SET note = {note}; END"
+    with pytest.raises(StateMachineFaulty, match=r"proposal 2 raised .*random"):
+        check(partial(in_sqlite, migrations=["ALTER TABLE stock ADD note", trigger]))
+
+
 def test_a_statement_that_every_node_would_refuse_is_not_taken_for_a_rejection():
-    trigger = "CREATE TRIGGER noted AFTER INSERT ON stock BEGIN UPDATE stock SET note = datetime('now'); END"
-    with pytest.raises(StateMachineFaulty, match=r"proposal 1 raised .*CURRENT_TIMESTAMP"):
+    trigger = "CREATE TRIGGER noted AFTER INSERT ON stock BEGIN UPDATE stock SET note = random(); END"
+    with pytest.raises(StateMachineFaulty, match=r"proposal 1 raised .*random\(\) is not allowed"):
         check(partial(in_sqlite, migrations=["ALTER TABLE stock ADD note", trigger]))
 
 
