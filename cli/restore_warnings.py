@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ..base.levels import SCOPES_LEVEL, UNCERTAIN_LEVEL
+from ..base.levels import SCOPES_LEVEL, UNCERTAIN_LEVEL, VERDICTS_LEVEL
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_timer
@@ -57,7 +57,8 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
     if machine.on_end:
         lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
-    if any(each.resource == MACHINE for each in machine.on_end.values()):
+    # From this level on, such a default id is derived from the ended command, so its resource recognises the repeat.
+    if machine.level < VERDICTS_LEVEL and any(each.resource == MACHINE for each in machine.on_end.values()):
         lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):
         lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
