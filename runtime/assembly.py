@@ -62,6 +62,7 @@ from ..raft.node.snapshots import SnapshotKeeper
 from ..storage.directory.usage import DataSize
 from ..transport.wire.founders import founder_name
 from ..transport.wire.handshake import LocalNode
+from ..transport.wire.history import is_imported
 from .drill.allowing import DrillCalls
 from .drill.permits import Drill
 from .drill.sources import guarded
@@ -164,7 +165,9 @@ class WiredNode:
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)
         loop.turn_away = self.transport.turn_away
-        alone = (directory.incarnation, directory.voters) == (FIRST_INCARNATION, (directory.node_id,))
+        # After a restore or a forced recovery, the peers in the file may be the members of the earlier incarnation.
+        is_first = directory.incarnation == FIRST_INCARNATION or is_imported(directory.identity.origin)
+        alone = is_first and directory.voters == (directory.node_id,)
         self.peers = PeerAddresses(
             self.raft, settings.peers, self.transport.set_peers, lambda: self.drill.is_on, was_founded_alone=alone
         )

@@ -52,9 +52,13 @@ def import_origin(sha256: str) -> str:
     return f"{_IMPORT}{sha256[:32]}"
 
 
+def is_imported(origin: str) -> bool:
+    return origin.startswith(_IMPORT)
+
+
 def check_imported(node_id: str, origin: str, other_origin: str, *, is_founder: bool) -> None:
     """An empty founder must not meet an imported one. With other empty ones, it could begin a second history."""
-    if is_founder and not origin and other_origin.startswith(_IMPORT):
+    if is_founder and not origin and is_imported(other_origin):
         raise HistoryConflict(
             f"node {node_id} was founded empty, but its cluster comes from the {other_origin}", next_step=_NEXT_STEP
         )

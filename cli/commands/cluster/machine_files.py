@@ -149,7 +149,10 @@ def _command(file: Path, node: str, options: dict[str, Any]) -> str:
 
 
 def _next_steps(file: Path, others: list[str], incarnation: int, options: dict[str, Any]) -> list[str]:
-    lines = ["Make the others from the same file:", *(f"  {line}" for line in others)] if others else []
+    if others:
+        lines = ["Make the others from the same file:", *(f"  {line}" for line in others)]
+    else:
+        lines = [f"{options['node']} is the only member. To begin with several, give every import the same --nodes."]
     if not (schema := options["schema"]):
         schema = "schema.sql"
         words = [str(file), "--dry-run", "--schema", schema, *["--force"] * options["force"]]

@@ -129,12 +129,28 @@ async def test_empty_founders_never_join_an_imported_node(tmp_path, incarnation)
         await cluster.close()
 
 
+async def test_nodes_that_were_each_imported_alone_report_each_other_until_they_are_imported_together(tmp_path):
+    file = database(tmp_path / "a.db")
+    cluster = cluster_of(dry_run(file)["schema"], tmp_path, 2)
+    printed = [cli("machine", "import", file, tmp_path / n, "--cluster-id", "test", "--node", n) for n in cluster.names]
+    async with cluster:
+        await cluster.nodes["n2"].propose("DELETE FROM items")
+        assert "n2 runs a second cluster" in await conflicts_of(cluster, "n1")
+        await cli_beside("check", "health", "--endpoints", cluster.settings_of("n1").client, exits=8)
+        await start_over(cluster, file, *cluster.names)
+    assert "n1 is the only member" in printed[0]
+
+
+def discard(cluster, name: str) -> None:
+    shutil.rmtree(cluster.folder / name)
+    for path in cluster.folder.glob(f"{name}.state*"):
+        path.unlink()
+
+
 async def start_over(cluster, file, *names: str) -> None:
     await cluster.stop(*names, hand_over=False)
     for name in names:
-        shutil.rmtree(cluster.folder / name)
-        for path in cluster.folder.glob(f"{name}.state*"):
-            path.unlink()
+        discard(cluster, name)
         import_node(cluster, name, file)
     await cluster.start()
     for node in cluster.nodes.values():
