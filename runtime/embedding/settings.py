@@ -65,7 +65,7 @@ class NodeSettings:
     """Found the cluster if the data directory is empty. If false, such a start fails with ``DIRECTORY_EMPTY``,
     unless ``join`` is set. Turn it off after the first start, so that lost volumes cannot found a second cluster."""
     incarnation: int = 1
-    """The cluster's incarnation, for a node that joins after a restore or forced recovery. A member's
+    """The cluster's incarnation, for a node that joins after an import, a restore or a forced recovery. A member's
     ``status.incarnation`` gives it. Read only while the data directory is empty."""
     tls: TlsSettings = field(default_factory=TlsSettings)
     insecure: bool = False

@@ -261,7 +261,7 @@ def _check_cluster(local: LocalNode, cluster_id: str, incarnation: int, node_id:
     if incarnation != local.incarnation:
         raise IncarnationMismatch(
             f"node {node_id} has incarnation {incarnation} of the cluster, but node {local.node_id} "
-            f"has {local.incarnation}: only one of them went through a restore or a forced recovery",
+            f"has {local.incarnation}: only one of them went through a restore, a forced recovery or an import",
             next_step="fencepost explain INCARNATION_MISMATCH",
         )
 

@@ -141,6 +141,20 @@ async def test_nodes_that_were_each_imported_alone_report_each_other_until_they_
     assert "n1 is the only member" in printed[0]
 
 
+async def test_a_node_that_joined_without_the_incarnation_of_the_import_starts_over(tmp_path):
+    found(file := database(tmp_path / "a.db"), tmp_path / "n1")
+    async with cluster_of(dry_run(file)["schema"], tmp_path) as cluster:
+        await cluster.nodes["n1"].add_member("n2", await cluster.start_new("n2"), learner=True)
+        assert "or an import" in await conflicts_of(cluster, "n1")
+        assert "`incarnation` in its settings" in " ".join(cli("explain", "INCARNATION_MISMATCH").split())
+        await cluster.stop("n2")
+        discard(cluster, "n2")
+        cluster._settings["incarnation"] = 2
+        await cluster.start("n2")
+        await cluster.nodes["n1"].promote_member("n2")
+        assert await rows(cluster.nodes["n2"], ITEMS) == IMPORTED
+
+
 def discard(cluster, name: str) -> None:
     shutil.rmtree(cluster.folder / name)
     for path in cluster.folder.glob(f"{name}.state*"):
