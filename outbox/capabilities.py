@@ -9,6 +9,7 @@ from ..base.errors import ResourceUnavailable
 from ..base.token import FencingToken
 from .resource import Attempt, Found, Resource
 from .sighting import Sighting
+from .status import Exposure
 
 
 class Success(NamedTuple):
@@ -51,6 +52,8 @@ class Capabilities:
     """Whether :meth:`_look_up_successes` can tell which effects the target has lost. A claim may change it."""
     _address = ""
     """Where its settings say that the target is."""
+    _exposures: Sequence[Exposure] = ()
+    """What its last claim has found in the target's database. Readable from any thread."""
 
     def remedy(self, error: str) -> str:
         """What an operator can do about an outcome's error; empty if nothing is known."""

@@ -49,11 +49,20 @@ class Severity(StrEnum):
     """No check fails."""
 
 
+class Exposure(NamedTuple):
+    """A way in which one role of a database can gain the rights of another through fencepost's objects."""
+
+    severity: Severity
+    message: str
+    remedy: str
+
+
 class Finding(Struct, frozen=True):
     """One reason why work may not get done.
 
     `subject` is `resource`, `source`, `node` or `cluster`, and `name` says which. `cause` is a short word for programs,
-    such as `stalled` or `dead`. `command` is the id of the command that the finding is about, if there is one.
+    such as `stalled` or `dead`; docs/reference/health.md lists them all. `command` is the id of the command that the
+    finding is about, if there is one.
     """
 
     subject: str

@@ -44,7 +44,7 @@ class Invoice(Base):
     payment: Mapped[str | None]
 
 
-add_tables(Base.metadata, version=3)
+add_tables(Base.metadata, version=4)
 
 
 class Customer(BaseModel):

@@ -251,6 +251,7 @@ class ResourceSession:
             else "",
             withheld=queue.oldest_withheld(now_ns),
             obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
+            exposures=self.resource._exposures if isinstance(self.resource, Capabilities) else (),
         )
 
     def health(self, now_ns: int) -> Health:

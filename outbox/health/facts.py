@@ -12,7 +12,7 @@ from ...base.replies import Int64
 from ...raft.node.apply.verdicts import MachineRecord
 from ...raft.reports import Clocks, Pause
 from ..state.record import CommandRecord
-from ..status import STALL_AFTER_NS, Cause
+from ..status import STALL_AFTER_NS, Cause, Exposure
 
 
 class Waiting(NamedTuple):
@@ -78,6 +78,7 @@ class DispatchFacts:
     """A due command that must not start because the log or a database has gone back in time."""
     obstacle: CommandRecord | None
     """A blocked or failing command that keeps a due command of its lane waiting."""
+    exposures: Sequence[Exposure] = ()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -127,6 +128,7 @@ class SourceFacts:
     """The time since which a due row has not advanced, or else since which the table has not been read."""
     unread_tables: Sequence[str] = ()
     """The database's other outbox tables that have rows, and that no node reads."""
+    exposures: Sequence[Exposure] = ()
     missing_migration: str = ""
     """What an operator has to do before the source is compared with the log, and can keep rows and endings."""
     keep_rows: bool = False

@@ -114,6 +114,9 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
             message = "its backlog has reached its limit, so new commands are refused"
             remedy = "find out why its commands wait, or raise max_pending or max_pending_size"
             yield Finding("resource", name, Severity.ATTENTION, "full", message, remedy)
+        for severity, message, remedy in resource.dispatch.exposures if resource.dispatch else ():
+            remedy += f"; then run:  {suggested('resource claim', name)}"
+            yield Finding("resource", name, severity, "lent-rights", message, remedy)
     for name, source in facts.sources.items():
         found = partial(Finding, "source", name, Severity.ATTENTION)
         if source.uncounted and not source.failure:
@@ -126,6 +129,8 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
         for table in source.unread_tables:
             remedy = "give the source the search_path with which the application writes, or delete those rows"
             yield found("unread-table", f"rows wait in {table}, which no node reads", remedy)
+        for severity, message, remedy in source.exposures:
+            yield Finding("source", name, severity, "lent-rights", message, remedy)
 
 
 def _failed_follow_ups(name: str, resource: ResourceFacts) -> Finding:

@@ -37,7 +37,7 @@ from ..common.sql.ledger import (
     refusal_row,
 )
 from ..common.sql.successes import judge_successes
-from . import tables
+from . import definers, tables
 from .batch import Batch
 from .catalog import Catalog, Migrated
 from .connection import PostgresBounds, PostgresConnection, Session
@@ -142,6 +142,7 @@ class PostgresResource(LedgerAdapter):
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         async with self._lock, self._fenced(token, holder, claiming=True) as (connection, stored, newest):
             await self._guard.claimed(connection, self._statements.values())
+            self._exposures = definers.exposures(await connection.fetch(definers.READ_EXPOSURES))
         self._claimed.made(token, holder, newest)
         return fence_of(stored)
 

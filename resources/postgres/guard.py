@@ -36,7 +36,7 @@ from .guard_tables import (
     WRITE_MODE,
     WRITE_TABLES,
 )
-from .tables import SCHEMA_LOCK
+from .tables import REVOKE_TRIGGERS, SCHEMA_LOCK
 
 FOLD_AT = 1_000
 """Each write without a token adds a row. Once there are this many rows, the next batch sums them into totals.
@@ -147,7 +147,7 @@ class Guard:
             return
         await connection.execute(f"SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
         if not await connection.fetchval(HAS_GUARDS):
-            await connection.execute(SCHEMA)
+            await connection.execute(SCHEMA + REVOKE_TRIGGERS)
 
     async def _count(self, connection: Any) -> int:
         """Refresh the counts of writes without a token. Returns how many such writes are not yet summed into totals."""

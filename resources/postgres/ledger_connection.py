@@ -47,6 +47,7 @@ class LedgerConnection(PostgresConnection):
             await self._add_replica_identities(Session(connection, direct=False))
         else:
             await connection.execute(tables.SCHEMA + GUARD_SCHEMA + tables.WRITE_FORMAT)
+        await connection.execute(tables.REVOKE_TRIGGERS)
         if self._lanes_ordered:
             await connection.execute(tables.LANE_INDEX)
         misplaced = await uses_misplaced_tables(connection, self._name, self._user_sql, warn=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from .definers import revoke_triggers
 from .guard_tables import PASS
 from .sequences import catch_up, follow_replication
 from .server import SERVER
@@ -26,6 +27,7 @@ SCHEMA_LOCK = 0x66656E6365
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
 TABLES = ("fence", "claims", "operations", "lanes", "refusals", "format", "modes", "unfenced", "writers")
 """The tables of :data:`SCHEMA` and of the guards."""
+REVOKE_TRIGGERS = revoke_triggers("to_regnamespace('fencepost')", TABLES)
 FOLLOW_REPLICATION = (
     follow_replication("fencepost.operations", "accepted")
     + follow_replication("fencepost.claims", "sequence")

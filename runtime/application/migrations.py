@@ -20,7 +20,7 @@ from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
 from .database import schema as ledger
 
-VERSION = 3
+VERSION = 4
 """Rises when the tables change."""
 TABLES = ("fencepost_outbox", "fencepost_source")
 """The tables without which a source cannot work."""
@@ -44,8 +44,8 @@ def add_tables(target: object, *, version: int = 1) -> None:
 
     Alembic's autogenerate then leaves every table of fencepost alone. Unless a migration already has at least this
     ``version`` of the tables, it writes ``add_tables(op, version=N)``, which creates whatever is missing. Version 2
-    came with 0.5.0, and version 3 with 0.6.0. With version 1, ``alembic check`` accepts tables of any origin.
-    ``drop_all`` drops the source's tables.
+    came with 0.5.0, version 3 with 0.6.0, and version 4 with 0.7.0. With version 1, ``alembic check`` accepts tables of
+    any origin. ``drop_all`` drops the source's tables.
     Raises :class:`ConfigurationError`.
     """
     from sqlalchemy import DDL, event, inspect
@@ -103,7 +103,7 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
     wrapper = _IF_PERMITTED if dialect == "postgresql" else "{}"
     endings = source.ENDINGS_MIGRATION.removesuffix(";\n")
     of_ledger = map(wrapper.format, ledger.statements(dialect, in_migration=True))
-    return [*filter(None, script.split(";\n")), endings, *of_ledger]
+    return [*filter(None, (*script.split(";\n"), endings, *source.RIGHTS_MIGRATION.split(";\n"))), *of_ledger]
 
 
 def _columns(connection: Any, table: str) -> list[str]:

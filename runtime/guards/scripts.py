@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from ...resources.postgres.definers import hand_over
+from ...resources.postgres.definers import hand_over, revoke_triggers
 
 REFUSAL = re.compile(r"(?:STALE_LEADER|WRONG_CLUSTER) the fence is at (\d+)\.(\d+) of cluster (\S+)")
 AUTOCOMMIT = "the guard needs an explicit transaction"
@@ -16,6 +16,10 @@ IDLE_TIMEOUT_S = 10
 
 POSTGRES_INSTALLED = """SELECT 1 FROM pg_catalog.pg_proc JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
     WHERE proname = 'guard' AND nspname = 'fencepost_scopes'"""
+
+_TABLES = ("fence", "calls")
+_SECURE = f"""{hand_over("fencepost_scopes", *_TABLES)}
+{revoke_triggers("to_regnamespace('fencepost_scopes')", _TABLES)}"""
 
 # The guard has its own PostgreSQL schema. The schema of the resource's tables belongs to the nodes' database role,
 # which may differ from the application's role.
@@ -85,11 +89,11 @@ BEGIN
     INSERT INTO fencepost_scopes.calls DEFAULT VALUES RETURNING ctid INTO call_row;
     DELETE FROM fencepost_scopes.calls WHERE ctid = call_row;
 END $guard$;
-{hand_over("fencepost_scopes", "fence", "calls")}
+{_SECURE}
 EXCEPTION WHEN duplicate_schema OR duplicate_table OR duplicate_object OR unique_violation THEN
     -- Already installed. Locking a table refreshes this session's catalog cache.
     PERFORM FROM pg_catalog.pg_proc LIMIT 1;
-    {hand_over("fencepost_scopes", "fence", "calls")}
+    {_SECURE}
 END $install$;"""
 
 REDIS = """-- Append your commands. KEYS[1] is fencepost:scope:{SCOPE}, ARGV[1] the cluster and ARGV[2] the token.

@@ -55,6 +55,7 @@ class SourceHealth:
             feeds={*progress.relayed_ns, *progress.postponing, *held_ns},
             waiting_since_ns=None if is_starting else self._waiting_since_ns(survey),
             unread_tables=progress.unread_tables,
+            exposures=progress.exposures,
         )
         if self._exchange:
             facts.missing_migration, facts.keep_rows = self._exchange.missing_migration, bool(self._exchange.keep_ns)

@@ -21,8 +21,10 @@ from typing import Any
 
 from ...base.errors import ConfigurationError
 from ...outbox.sighting import Sighting
+from ...outbox.status import Exposure
 from ...resources.common.errors import unavailable
 from ...resources.common.tls import TlsFiles
+from ...resources.postgres import definers
 from ...resources.postgres.connection import PostgresBounds, Session
 from ...resources.postgres.server import SERVER
 from ...resources.postgres.sighting import sight
@@ -34,6 +36,7 @@ from .postgres_schema import (
     HAS_STAMP,
     IDLE_LOCK,
     MIGRATION,
+    RIGHTS_MIGRATION,
     SCHEMA,
     STAMP_MIGRATION,
     advance_ids,
@@ -77,7 +80,7 @@ from .table import (
     read_refused,
 )
 
-__all__ = ["ENDINGS_MIGRATION", "MIGRATION", "SCHEMA", "STAMP_MIGRATION", "PostgresTable"]
+__all__ = ["ENDINGS_MIGRATION", "MIGRATION", "RIGHTS_MIGRATION", "SCHEMA", "STAMP_MIGRATION", "PostgresTable"]
 
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
@@ -439,6 +442,9 @@ class PostgresTable:
 
     async def unread_tables(self, owner: Owner) -> Sequence[str]:
         return await unread_tables(self._connection, owner)
+
+    async def exposures(self) -> Sequence[Exposure]:
+        return definers.exposures(await self._connection.fetch(definers.READ_EXPOSURES))
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         if not await self._connection.storable([operation_id]):

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from ...base.errors import ConfigurationError
 from ...resources.postgres.connection import Session
+from ...resources.postgres.definers import revoke_triggers
 from ...resources.postgres.guard_tables import PATIENCE_MS
 from ...resources.postgres.sequences import TRIGGER, catch_up, follow_replication
 from ...resources.postgres.tables import FOLLOW_REPLICATION as LEDGER_TRIGGERS
+from ...resources.postgres.tables import REVOKE_TRIGGERS as LEDGER_REVOCATION
 from .postgres_policies import restricted_table
 from .table import (
     OWNER_COLUMNS,
@@ -65,7 +67,11 @@ CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEM
     EXECUTE FUNCTION fencepost_outbox_notify();
 {_KEPT_TABLE}{_FOLLOW_REPLICATION}"""
 """Leaves ``fencepost_endings`` to ``ENDINGS_MIGRATION``, which copies the grants if the other tables exist already."""
-SCHEMA = f"{BASE_SCHEMA}{_ENDINGS_TABLE}\n"
+_REVOKE_TRIGGERS = revoke_triggers(
+    "(SELECT relnamespace FROM pg_catalog.pg_class WHERE oid = to_regclass('fencepost_outbox'))",
+    ("fencepost_outbox", "fencepost_source", "fencepost_kept", "fencepost_endings"),
+)
+SCHEMA = f"{BASE_SCHEMA}{_ENDINGS_TABLE}\n{_REVOKE_TRIGGERS}\n"
 MIGRATION = """\
 ALTER TABLE fencepost_outbox
     ADD COLUMN not_before timestamptz,
@@ -118,6 +124,8 @@ PERFORM set_config('search_path', old_path, true), set_config('lock_timeout', ol
 END $migration$;
 """
 """One statement that adds what the tables of 0.5.0 lack. It locks no table that is up to date."""
+RIGHTS_MIGRATION = f"{_REVOKE_TRIGGERS}\n{LEDGER_REVOCATION}\n"
+"""Takes back the privilege TRIGGER, which releases up to 0.6.0 left with the roles that had it by default."""
 
 _MAY_MIGRATE = """SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
     FROM pg_class WHERE oid = to_regclass('fencepost_source')"""
@@ -165,7 +173,7 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
         )
         if not await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT}"):
             await session.execute(STAMP_MIGRATION)
-        await session.execute(ENDINGS_MIGRATION)
+        await session.execute(ENDINGS_MIGRATION + RIGHTS_MIGRATION)
     complete = await session.fetchval(f"SELECT {HAS_STAMP} AND {HAS_KEPT} AND {HAS_ENDINGS}")
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
     return Location(f"{target}.fencepost_outbox", skipped, migrate, complete)

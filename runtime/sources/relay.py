@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
+from ...outbox.status import Exposure
 from .address_watch import AddressWatch
 from .agreement.exchange import Exchange
 from .cancellations import Cancellations
@@ -52,6 +53,7 @@ class RelayProgress:
     """The number of refused rows plus the number of failed reads."""
     survey: Survey | None = None
     unread_tables: Sequence[str] = ()
+    exposures: Sequence[Exposure] = ()
     holding: Mapping[str, Pause] = field(default_factory=dict)
     """Why due rows are left in the table, by resource or :func:`~.table.qualified` lane."""
     postponing: Collection[str] = ()
@@ -391,6 +393,7 @@ class Relay:
                 search_at = time() + UNREAD_SEARCH_S
                 with suppress(Exception):  # A fault of somebody else's table says nothing about this source.
                     async with self.address.surveying:
+                        self.progress.exposures = await self._survey_table.exposures()
                         self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True

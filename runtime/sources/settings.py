@@ -60,9 +60,10 @@ class SourceSettings(ABC):
         return str(import_module(f".{self.kind}", __package__).SCHEMA)
 
     def migration(self, to: str = "0.3") -> str:
-        """The SQL that adds what version 0.3, 0.5 or 0.6 has added to the tables."""
+        """The SQL for what version 0.3, 0.5, 0.6 or 0.7 has changed in the tables."""
         module = import_module(f".{self.kind}", __package__)
-        return str({"0.3": module.MIGRATION, "0.5": module.STAMP_MIGRATION, "0.6": module.ENDINGS_MIGRATION}[to])
+        names = {"0.3": "MIGRATION", "0.5": "STAMP_MIGRATION", "0.6": "ENDINGS_MIGRATION", "0.7": "RIGHTS_MIGRATION"}
+        return str(getattr(module, names[to]))
 
 
 @dataclass(frozen=True, kw_only=True)

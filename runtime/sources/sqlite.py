@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from ...base.errors import ConfigurationError, ResourceUnavailable
 from ...base.logs import get_logger
 from ...outbox.sighting import Sighting
+from ...outbox.status import Exposure
 from ...resources.sqlite.connection import SqliteConnection, has_wal_reset_bug, primary_code
 from ...resources.sqlite.sighting import sight
 from .table import (
@@ -83,6 +84,7 @@ CREATE INDEX IF NOT EXISTS fencepost_kept_serial ON fencepost_kept (serial);
 ENDINGS_MIGRATION = """\
 CREATE TABLE IF NOT EXISTS fencepost_endings (serial INTEGER PRIMARY KEY, endings TEXT NOT NULL);
 """
+RIGHTS_MIGRATION = ""
 BASE_SCHEMA = f"""\
 CREATE TABLE IF NOT EXISTS fencepost_outbox (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -433,6 +435,9 @@ class SqliteTable:
 
     async def unread_tables(self, owner: Owner) -> Sequence[str]:
         return ()  # A file has only one schema.
+
+    async def exposures(self) -> Sequence[Exposure]:
+        return ()  # A file has no roles.
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         query = read_by_operation_id("{}")

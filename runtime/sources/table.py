@@ -13,6 +13,7 @@ from ...base.metadata import BYTES_MAX
 from ...outbox.sighting import Sighting
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
 from ...outbox.state.loss_table import EFFECT_LOST, ROW_WAS_LOST
+from ...outbox.status import Exposure
 
 T = TypeVar("T")
 
@@ -275,7 +276,7 @@ def how_to_create(name: str) -> str:
 
 def how_to_migrate(name: str) -> str:
     return (
-        "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=3), "
+        "run Django's migration, autogenerate Alembic's with add_tables(metadata, version=4), "
         "start with create_tables=True, or for nodes with a configuration file run  "
         f"fencepost source init {name} --config FILE"
     )
@@ -380,6 +381,9 @@ class Table(Protocol):
 
     async def unread_tables(self, owner: Owner) -> Sequence[str]:
         """The names of the database's other outbox tables that have rows, and that no node reads."""
+
+    async def exposures(self) -> Sequence[Exposure]:
+        """The ways in which a role can gain another's rights through the ledger or the guards in this database."""
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         """The first row with this operation id, then the first refused row ahead of it in its lane, if they exist.

@@ -34,7 +34,7 @@ from ...app import PATH, Session, subcommand
 @click.option("--upgrade", is_flag=True, help="With --sql: print the SQL for a table created before 0.3.0.")
 @click.option(
     "--upgrade-from",
-    type=click.Choice(["0.2", "0.3", "0.4", "0.5"]),
+    type=click.Choice(["0.2", "0.3", "0.4", "0.5", "0.6"]),
     help="With --sql: print the SQL that brings the tables of this version up to date.",
 )
 @click.option(
@@ -58,7 +58,7 @@ async def init(
     source = sources[name].resolved(os.environ)
     schema = source.migration() if upgrade and sql else source.schema()
     if upgrade_from and sql:
-        schema = "".join(source.migration(to) for to in ("0.3", "0.5", "0.6") if to > upgrade_from)
+        schema = "".join(source.migration(to) for to in ("0.3", "0.5", "0.6", "0.7") if to > upgrade_from)
     result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
     if not sql:
         location = await create_table(source, in_schema)

@@ -15,6 +15,7 @@ from ....base.token import FencingToken
 from ....outbox.capabilities import Occupied, Success
 from ....outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Found, StoredFence
 from ....outbox.sighting import Sighting
+from ....outbox.status import Exposure
 from ....resources.common.errors import OtherServer, as_outage, misconfigured, other_server, unavailable
 from ....resources.common.handlers import CLAIM_TIMEOUT_S
 from ....resources.common.ledger.records import log_refusal
@@ -86,6 +87,9 @@ class DatabaseLedger:
 
     async def fence(self) -> StoredFence | None:
         return await self.call(LedgerSteps.fence)
+
+    async def exposures(self) -> list[Exposure]:
+        return [] if self.is_sqlite else await self.call(LedgerSteps.exposures)
 
     async def claim(self, leader: Leader, *attempts: Attempt) -> StoredFence | None:
         """Raise the fence, and return the previous one. If it refuses, the record of that names ``attempts``."""

@@ -49,6 +49,7 @@ class DatabaseResource(PythonResource):
         return await self._runner.ledger.sight(watch=watch)
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        self._exposures = await self._runner.ledger.exposures()
         before = await self._runner.ledger.claim(Leader(self._cluster_id, token, holder))
         await LocalFenceAdapter.claim(self, token, holder)
         return fence_of(before)

@@ -18,7 +18,7 @@ FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost'
 def statements(dialect: str, *, in_migration: bool = False) -> list[str]:
     """What creates the ledger unless it exists, on ``sqlite`` or ``postgresql``.
 
-    Releases up to 0.5.0 did not hand their functions over, so that is done for an existing ledger too.
+    Earlier releases did not hand their functions over or revoke TRIGGER, so that is done for an existing ledger too.
     """
     if dialect == "sqlite":
         return [*sqlite.SCHEMA, *guard.SCHEMA, sqlite.WRITE_FORMAT.replace("?", str(sqlite.SCHEMA_VERSION))]
@@ -33,6 +33,7 @@ END LOOP;
 ELSE
 {guard_tables.HAND_OVER}
 END IF;
+{postgres.REVOKE_TRIGGERS}
 END $ledger$"""
     return [block]
 

@@ -18,12 +18,13 @@ from typing import Any
 from ....base.errors import ConfigurationError, FenceError
 from ....outbox.capabilities import Success
 from ....outbox.resource import Attempt, AttemptOutcome, StoredFence
+from ....outbox.status import Exposure
 from ....resources.common.ledger.pruning import PruneResult, Row, choose_pruned
 from ....resources.common.ledger.records import check_fence, check_kept, check_release
 from ....resources.common.outcomes import Known, doubt, replay, superseded, waits
 from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
 from ....resources.common.sql.successes import check_primary, ids_of, lanes_of
-from ....resources.postgres import guard_tables, sharing
+from ....resources.postgres import definers, guard_tables, sharing
 from ....resources.postgres import tables as postgres
 from ....resources.postgres.server import SERVER
 from ....resources.python.runner import Leader
@@ -99,12 +100,16 @@ class LedgerSteps:
             yield from self.one_by_one(schema.statements("sqlite"))
         elif (yield schema.FIND_TABLES, ()):
             yield sharing.ACCEPT, ()
+            yield postgres.REVOKE_TRIGGERS, ()
         else:
             # The statement travels as a value, because drivers differ on what they take for a placeholder.
             yield "SELECT set_config('fencepost.script', ?, true) IS NULL", schema.statements("postgresql")
             yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
         [(found,)] = yield self._tables.READ_FORMAT, ()
         check_format(self._name, "its database", found, guard.FORMAT if self._sqlite else guard_tables.FORMAT)
+
+    def exposures(self) -> Steps[list[Exposure]]:
+        return definers.exposures((yield definers.READ_EXPOSURES, ()))
 
     def role(self) -> Steps[str]:
         return "" if self._sqlite else str((yield "SELECT current_setting('role')", ())[0][0])

@@ -326,6 +326,16 @@ async def test_migration_from_0_5_copies_the_grants_and_adds_the_triggers(shop, 
 
 
 @only_postgres
+def test_django_takes_back_the_right_to_create_triggers(shop, postgres):
+    manage(shop, "migrate fencepost 0003")
+    with login_role(postgres, "web"):
+        shop.execute("GRANT ALL ON fencepost.unfenced, fencepost_outbox TO web")
+        manage(shop, "migrate")
+        granted = "SELECT DISTINCT privilege_type FROM information_schema.table_privileges WHERE grantee = 'web'"
+        assert {each for (each,) in shop.execute(granted)} & {"INSERT", "TRIGGER"} == {"INSERT"}
+
+
+@only_postgres
 def test_migration_from_0_5_leaves_out_what_is_forbidden_or_busy(shop, postgres):
     as_in_0_5(shop)
     with login_role(postgres, "web") as url, psycopg.connect(url) as stranger:

@@ -10,7 +10,7 @@ down_revision = None
 
 
 def upgrade() -> None:
-    fencepost.add_tables(op, version=3)
+    fencepost.add_tables(op, version=4)
     op.create_table(
         "subscription",
         sa.Column("id", sa.Integer(), nullable=False),
