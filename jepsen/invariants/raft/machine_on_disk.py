@@ -1,7 +1,7 @@
 """A machine on disk has each committed change once, and gives the same results however its state was recovered.
 
-A snapshot, which lets the log be compacted, covers only what the machine has synced. The version rises
-only when every member has the new one. Its indexes keep the order that docs/reference/machines.md gives.
+A snapshot, which lets the log be compacted, covers only what the machine has synced. The version rises only when
+every member is connected and has the new one. Its indexes keep the order that docs/reference/machines.md gives.
 """
 
 from __future__ import annotations
@@ -74,6 +74,8 @@ class MachineOnDisk(Property):
             for member in map(self.ledger.nodes.get, before.configuration.members):
                 if member and member.node.driver and member.node.driver.applier.program.version < version:
                     raise self.broken(f"{node} raises the version to {version}, which {member} lacks")
+            if version > node.node.driver.agreed_version:
+                raise self.broken(f"{node} raises the version to {version} while a member is not connected")
 
     def ended(self, node: ObservedNode, why: str) -> None:
         if StateMismatch.code in why:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ....raft.core import install_snapshot, snapshot
 from ....runtime.embedding.applying.applier import ProposalApplier
 from ....runtime.embedding.hosts.disk.state import DiskState
+from ....runtime.embedding.hosts.staging import Staging
 from ....runtime.embedding.verdicts.gate import ProgramGate
 from .mutant import mutants_of
 
@@ -66,5 +67,17 @@ MUTANTS = (
         ProgramGate.common_version,
         "lowest = min(",
         "lowest = max(",
+    ),
+    _mutant(
+        "the version rises while a member is disconnected",
+        ProgramGate.common_version,
+        "(is_new or not self._members.disconnected())",
+        "True",
+    ),
+    _mutant(
+        "a batch's results are used after a snapshot has replaced the state",
+        Staging._staged,
+        "if installs != self._installs:",
+        "if False:",
     ),
 )

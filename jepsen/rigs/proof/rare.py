@@ -48,6 +48,8 @@ _SLOW_LOAD = _features("snapshot.slow-load", 1, snapshot_entries=8, retained_ent
 _CRASHES = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=20)
 _BEHIND = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entries=8, retained_entries=0)
 _OLD_FILES = _features("machine.retries machine.old-file", 8, on_disk=1, snapshot_entries=8)
+_SHORT_LOG = {"snapshot_entries": 4, "retained_entries": 0, "election_timeout_ms": 1000, "heartbeat_ms": 330}
+_OVERTAKEN = _features("machine.retries machine.slow network.flapping", 20, on_disk=1, think_ms=300, **_SHORT_LOG)
 _CHANGES = _features("machine.crash", 8, enqueues=3, on_disk=1, snapshot_entries=60)
 _FAILOVERS = _features("process.step-down", 12, enqueues=6, level=6, snapshot_entries=60, **_SLOW_LINKS)
 _RESTORED_CHANGES = _features("cluster.restore", 1, enqueues=1, level=6, resources="keyed naked", **_SLOW_LINKS)
@@ -131,6 +133,10 @@ RARE = {
     "a member that has lost its file does not ask for it": _OLD_FILES,
     "subscribers get rejected commands": _CRASHES,
     "the version rises before every member has it": _features("machine.retries machine.upgrade", 8, on_disk=1),
+    "the version rises while a member is disconnected": _features(
+        "machine.retries machine.upgrade network.one-way", 8, on_disk=1
+    ),
+    "a batch's results are used after a snapshot has replaced the state": _OVERTAKEN,
     # What a state machine enqueues
     "a replay from bookmarks loses its commands": _CHANGES,
     "a rolled-back change keeps its commands": _CHANGES,

@@ -16,6 +16,7 @@ from ....base.errors import NotLeader
 from ....base.principal import READ
 from ....base.replies import Reply
 from ....raft.core.entry import Entry
+from ....raft.core.events import Role
 from ....raft.reports import Consistency, Read
 from ....runtime.embedding.applying.applier import Executed, ProposalApplier
 from ....runtime.embedding.applying.envelope import decode_result
@@ -66,6 +67,8 @@ class SimDriver(Staging):
         self.store = Store(node.host.disk, world.machine_version)
         self.unchecked: list[tuple[Entry, bytes, bytes]] = []
         """Applied entries, each with its result and with that of the model."""
+        self.agreed_version = 1
+        """The highest version that this node has been entitled to propose, which it may write somewhat later."""
         policy = Policy(on_error="abandon" if world.votes else "stop")
         self.state = DiskState(self.store, _Applier(self.store, TEXT, TEXT, policy))
         super().__init__(DiskHost(self.state))
@@ -77,6 +80,18 @@ class SimDriver(Staging):
             return result
         own = decode_result(result).result if entry.data.startswith(FOR_REGISTERS) else b""
         return own and TEXT.decode(own).encode()
+
+    def before_turn_ends(self, now: int) -> None:
+        super().before_turn_ends(now)
+        raft, transport, own = self._loop.raft, self._node.transport, self.applier.program.version
+        is_current = raft.role is Role.LEADER and self._loop.applier.last_applied >= raft.term_start_index
+        if self.agreed_version == own or not is_current:
+            return
+        # Before its first command, a cluster waits for no absent member.
+        others = set(raft.configuration.members) - {raft.node_id} if self.applier.applied else set()
+        if all(map(transport.is_connected, others)):
+            announced = [transport.identities.machine_versions.get(each) or 1 for each in others]
+            self.agreed_version = max(self.agreed_version, min([own, *announced]))
 
     def snapshot(self) -> Iterable[bytes]:
         """Only checkers call this."""

@@ -12,8 +12,7 @@ from fencepost.base.errors import CommandInvalid, ConfigurationError, MachineToo
 from fencepost.runtime.embedding.applying.envelope import encode_version
 from fencepost.runtime.embedding.applying.program import MACHINE_VERSION_MAX
 
-from ...waiting import eventually_async
-from .disk.support import simulated
+from .disk.support import pass_time, simulated
 from .upgrades import V1, V2, V3, Fleet
 
 
@@ -44,15 +43,17 @@ async def test_the_version_rises_to_the_lowest_of_the_members_at_one_index():
 @simulated
 async def test_a_learner_and_a_disconnected_member_hold_the_version_back():
     async with Fleet(V2, V2, V1) as fleet:
+        await fleet.transfer_leadership("n1")  # A later leader might never have heard the version of n2.
         node, fleet.programs["n4"] = fleet.nodes["n1"], V1
         await node.propose("a")
         await node.add_member("n4", await fleet.start_new("n4"), learner=True)
         await fleet.deploy(V2, "n3")
-        await eventually_async(lambda: node.status.version_held_back_by == {"n4": "has version 1"})
+        await pass_time(3)
+        assert ((await node.propose("b")).result, node.status.version_held_back_by) == (1, {"n4": "has version 1"})
         await fleet.stop("n2")
         await fleet.deploy(V2, "n4")
-        await eventually_async(lambda: node.status.version_held_back_by == {"n2": "is not connected"})
-        assert (await node.propose("b")).result == 1
+        await pass_time(3)
+        assert ((await node.propose("c")).result, node.status.version_held_back_by) == (1, {"n2": "is not connected"})
         await node.remove_member("n2")
         await fleet.reaches(2)
 
@@ -63,6 +64,7 @@ async def test_a_member_that_has_run_holds_back_a_cluster_without_commands():
         await fleet.leader()
         await fleet.stop("n3")
         await fleet.deploy(V2, "n1", "n2")
+        await pass_time(3)
         assert (await fleet.nodes["n1"].propose("a")).result == 1
 
 
@@ -99,6 +101,7 @@ async def test_a_program_that_is_too_old_refuses_to_start(snapshot):
 async def test_a_node_without_the_machine_holds_the_version_back():
     async with Fleet(V2, V2, no_machine) as fleet:
         await fleet.transfer_leadership("n1")
+        await pass_time(3)
         assert await fleet.lines("n1") == []
         assert fleet.nodes["n1"].status.version_held_back_by == {"n3": "has no state machine"}
         await fleet.deploy(V2, "n3")

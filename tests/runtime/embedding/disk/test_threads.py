@@ -9,7 +9,7 @@ from fencepost import Busy, OutcomeUnknown
 from fencepost.base.units import SECOND
 
 from ....waiting import eventually_async
-from .support import accounts, pass_time, simulated
+from .support import accounts, deposit, pass_time, simulated
 
 
 @simulated
@@ -108,3 +108,25 @@ async def test_a_restart_waits_for_the_machine_that_outlasts_its_node():
         await cluster.restart()
         assert "close" in cluster.files["n1"].calls
         assert await cluster.nodes["n1"].read(int) == 2
+
+
+@simulated
+async def test_the_results_of_a_batch_are_dropped_if_a_snapshot_replaces_the_state_meanwhile():
+    async with accounts(3) as cluster:
+        await cluster.transfer_leadership("n1")
+        leader, slow = cluster.nodes["n1"], cluster.nodes["n3"]
+        await slow.read(int)
+        slow_down(slow, 20)
+        await leader.propose(1)
+        await eventually_async(lambda: slow._started.server.staging.busy)
+        slow_down(slow, 0)
+        cluster.partition("n3")
+        await pass_time(3)  # The leader stops keeping its log for a member that is silent.
+        await deposit(leader, 5)
+        await leader.snapshot()
+        cluster.heal()
+        await eventually_async(lambda: slow._started.server.raft.snapshot)
+        assert "apply" not in cluster.files["n3"].calls, "the batch has ended before the snapshot arrived"
+        assert await slow.read(int, timeout_s=60) == 6
+        await cluster.transfer_leadership("n3")
+        assert (await slow.propose(10)).result == 16
