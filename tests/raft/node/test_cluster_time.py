@@ -142,6 +142,7 @@ def clock_findings(node):
 def test_single_node_says_that_it_has_not_followed_its_clock_until_it_is_elected_again():
     with World(voters=("n1",), skews={"n1": -3600 * SECOND}) as world:
         leader = world.active_leader()
+        world.advance(3)
         assert not clock_findings(leader)
         leader.clock.skew_ns = 0
         world.advance(3)

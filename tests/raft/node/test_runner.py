@@ -21,6 +21,8 @@ from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.snapshots.store import FileSnapshotStore
 
+from ...waiting import eventually_async
+
 LABEL = Snapshot(1, 1, 1, Configuration(("n1",)), 0)
 
 
@@ -77,8 +79,10 @@ async def test_close_waits_for_running_work_and_starts_no_more() -> None:
     runner.run(first, done)
     runner.run(lambda: later.append(1), done)
     await asyncio.to_thread(begun.wait)
+    looks, is_alive = [], runner._thread.is_alive
+    runner._thread.is_alive = lambda: looks.append(1) or is_alive()
     closing = asyncio.create_task(runner.close())
-    await asyncio.sleep(0)
+    await eventually_async(lambda: len(looks) > 2 or closing.done())
     assert not closing.done()
     release.set()
     await closing

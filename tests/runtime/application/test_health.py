@@ -82,7 +82,8 @@ def test_hung_handlers_with_a_long_timeout_fail_the_plain_check(shop):
         eventually(lambda: shop.cli("check", "health", "--strict").exit_code == 0)
 
 
-def test_rows_that_wait_for_a_rate_or_a_pause_raise_no_alarm(shop):
+def test_rows_that_wait_for_a_rate_or_a_pause_raise_no_alarm(shop, monkeypatch):
+    monkeypatch.setattr(findings, "REFILL_NS", 0)  # Within that time, no hold raises an alarm.
     shop.outbox.handlers("mail", guarantee="keyed", rate="1/m", max_pending=2)
 
     @shop.outbox.effect(resource="mail")
@@ -352,10 +353,11 @@ def test_due_rows_pass_the_lanes_that_wait_for_scheduled_ones_and_those_go_on_in
                 send.enqueue(database, number, lane="course")
         shop.order(send, 100)
         eventually(lambda: sent == [100])
+        could_stall_at = time.monotonic() + 2.2
         with database:
             send.enqueue(database, 21, lane="course")
             send.enqueue(database, 101)
-        eventually(lambda: sent == [100, 101])
+        eventually(lambda: sent == [100, 101] and time.monotonic() > could_stall_at)
         assert "degraded" not in shop.cli("status").stdout
         assert shop.cli("check", "health", "--strict").exit_code == 0
         assert shop.cli("command", "cancel", "first").exit_code == 0

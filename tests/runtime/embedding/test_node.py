@@ -132,7 +132,7 @@ async def test_expired_uuid7_is_not_applied_again(tmp_path: Path) -> None:
 async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
     async with counting(tmp_path) as cluster:
         node = cluster.nodes[await cluster.leader()]
-        before = node.status.commit_index
+        before = (await node.propose(Add("a", 1))).index
         for wrong in ({"name": "a"}, Add("a", "one"), None):
             with pytest.raises(CommandInvalid, match="does not fit"):
                 await node.propose(wrong)
@@ -140,7 +140,8 @@ async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
             await node.propose(Add("a" * (1 << 20), 1))
         with pytest.raises(CommandInvalid, match="operation id is empty"):
             await node.propose(Add("a", 1), id="")
-        assert node.status.commit_index == before
+        await node.read(int)  # Whatever was sent has reached the log by now.
+        assert node._started.server.raft.log.last_index == before
 
 
 async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path: Path) -> None:

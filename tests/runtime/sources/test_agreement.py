@@ -121,6 +121,7 @@ async def test_empty_log_halts_until_the_right_one_is_back_or_the_loss_is_accept
             assert halts(found)
             assert "another log, which had 3 unfinished commands" in found.message
             assert found.remedy.startswith("start the node on its latest data directory")
+            await shop.status(state="unavailable")  # The relay has then given up, and is not merely late.
     assert (shop.errors(), shop.charged) == ([None], [])
     swap(shop, "empty", "right")
     async with shop.node():
@@ -172,6 +173,9 @@ async def test_empty_log_goes_on_if_nothing_was_unfinished_and_the_finding_lasts
 
 
 async def test_older_copy_dispatches_nothing_even_if_the_source_then_fails(shop):
+    async def is_blocked():
+        return "could repeat 1 commands" in (await shop.client.status()).resources["cards"].last_error
+
     async with shop.node():
         await eventually_async(lambda: agrees(shop))
         await shop.client.pause("cards")
@@ -189,6 +193,7 @@ async def test_older_copy_dispatches_nothing_even_if_the_source_then_fails(shop)
     async with shop.node():
         await shop.status(state="unavailable")
         assert halts(await finding(shop))
+        await eventually_async(is_blocked)
         assert (await shop.client.status()).resources["cards"].activation == "fencing"
     assert shop.charged == []
 
@@ -230,11 +235,17 @@ async def test_first_leader_waits_for_the_comparison_but_not_for_a_silent_source
     async def silence(self):
         await asyncio.Event().wait()
 
+    def noted(self, may_halt=gate.AgreementGate.may_halt):
+        sent_away.append(may_halt(self))
+        return sent_away[-1]
+
+    sent_away = []
+    monkeypatch.setattr(gate.AgreementGate, "may_halt", noted)
     monkeypatch.setattr(SqliteTable, "state", silence)
     monkeypatch.setattr(gate, "FIRST_ANSWER_S", 1000)
     async with shop.node():
         submitting = asyncio.create_task(shop.client.submit(Command("a", "cards", "charge", "", b"1")))
-        await shop.status(backlog=0)
+        await eventually_async(lambda: sum(sent_away) > 1, what="the client's second try")
         assert not (await shop.client.status()).outbox.operations
         assert (await shop.client.status()).resources["cards"].activation == "recovering"
         monkeypatch.setattr(gate, "FIRST_ANSWER_S", 0)

@@ -16,7 +16,7 @@ from fencepost.base.errors import WrongState
 from fencepost.outbox.dispatch.follow_ups import FollowUps
 
 from ....waiting import eventually_async
-from ..disk.support import simulated
+from ..disk.support import pass_time, simulated
 from ..upgrades import cli
 from .support import Cancel, Pay, Payout, Shop, both
 
@@ -203,7 +203,8 @@ async def test_an_invalid_command_blocks_a_lane_of_a_configured_resource_until_i
     async with shop.running(1, outbox=outbox, config=config) as cluster:
         await (await shop.command(Pay("ann", lane="l"))).result()
         bad, behind = await shop.propose(Pay(7, id="bad", lane="l")), await shop.command(Pay("bob", lane="l"))
-        await eventually_async(lambda: behind.operation_id in shop.state("n1").commands)
+        await (await shop.command(Pay("cy", lane="other"))).result()  # A free lane would have gone first.
+        assert shop.state("n1").commands[behind.operation_id].attempt == 0
         assert "fencepost command discard bad" in await cli(cluster, "status")
         assert f"entry {bad.index}" in await cli(cluster, "command", "show", "bad")
         await cli(cluster, "command", "discard", "bad", "--yes")
@@ -275,6 +276,7 @@ async def test_commands_wait_for_the_upgrade_of_an_older_cluster(level, monkeypa
         await cluster.nodes["n1"].snapshot()
         await cluster.restart()
         await cluster.leader()
+        await pass_time(3)
         [finding] = [each for each in await cluster.outboxes["n1"].findings() if each.subject == "cluster"]
         assert (finding.remedy, shop.paid) == ("fencepost cluster upgrade", [])
         await cluster.nodes["n1"]._started.connection.ask(UpgradeCluster())
