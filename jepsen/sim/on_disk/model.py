@@ -54,6 +54,8 @@ class DiskModel(Registers):
 
     def adopt(self, prepared: Any) -> None:
         head, self.embedded.ids, rows = prepared
+        # Only the rules of feature level 7 keep this index. A replay of the log by the model does not know the rules.
+        self.embedded.ids.forgotten_index = 0
         self.embedded.applied, self.embedded.version = (head.applied, head.version) if head else (0, 1)
         self._state.replace(rows)
         self.values = self._state.registers.values
