@@ -68,8 +68,9 @@ class _AnswerFields(NamedTuple):
 class Answer(_AnswerFields):
     """The answer to one submit or propose request. Empty strings and zeros where not applicable.
 
-    ``replayed`` means that the id was known already. For a command that did not succeed, ``code`` is an error code and
-    ``detail`` says why. ``index`` and ``term`` name its log entry.
+    ``replayed`` means that the id was known already, perhaps only from this call's own try whose answer was lost. For
+    a command that did not succeed, ``code`` is an error code and ``detail`` says why. ``index`` and ``term`` name its
+    log entry.
     """
 
     __slots__ = ()

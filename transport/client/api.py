@@ -155,8 +155,11 @@ class Client(AdminClient):
     ) -> AsyncIterator[tuple[C, Answer | FencepostError]]:
         """Submit up to ``window`` commands at a time. Yields ``(command, answer or error)`` in completion order.
 
-        ``timeout_s`` applies to each command. An error does not stop the loop, so leave it if no later command of a
-        lane may run before you have submitted the failed one again. Commands in flight may then still be executed.
+        ``timeout_s`` applies to each command, and includes its wait for the others in the window. At a slow target,
+        choose a smaller ``window`` or ``wait=Wait.COMMITTED``.
+
+        An error does not stop the loop, so leave it if no later command of a lane may run before you have submitted
+        the failed one again. Commands in flight may then still be executed.
         """
         return submit_window(lambda command: self._start(command, wait, timeout_s), commands, window=window)
 
