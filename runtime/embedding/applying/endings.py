@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -62,9 +63,15 @@ class Deliveries:
     machine: ProposalApplier[Any, Any]
     admits: Callable[[bytes], bool]
     require_level: Callable[[str, int], None]
+    at_once: int = BATCH_LIMIT
+    """How many endings to propose together. It falls to one when ``apply`` raises, and then rises with each success.
+
+    Abandoning an entry takes a round of the log, and every later proposal waits for that. Whole batches of endings that
+    fail again and again would leave no time for other proposals.
+    """
 
     def propose(self, term: int, commands: Mapping[Attempt, bytes], done: Callable[[_Outcomes], None]) -> None:
-        sink, entries, forget = _Sink(len(commands), done), {}, self._finished()
+        sink, entries, forget = _Sink(self, len(commands), done), {}, self._finished()
         for attempt, command in commands.items():
             origin = _origin_of(self.outbox, attempt) if self.loop.applier.cluster.level >= VERDICTS_LEVEL else ""
             entry = encode_envelope(
@@ -135,8 +142,8 @@ def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
 
 
 class _Sink(ProposalSink):
-    def __init__(self, expected: int, done: Callable[[_Outcomes], None]) -> None:
-        self._expected, self._done = expected, done
+    def __init__(self, deliveries: Deliveries, expected: int, done: Callable[[_Outcomes], None]) -> None:
+        self._deliveries, self._expected, self._done = deliveries, expected, done
         self._outcomes: _Outcomes = {}
 
     def end(self, keys: Sequence[Attempt], outcome: AttemptOutcome) -> None:
@@ -147,10 +154,12 @@ class _Sink(ProposalSink):
     def applied(self, keys: Sequence[Attempt], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         for key, result in zip(keys, map(decode_result, results), strict=True):
             if result.status in (Status.APPLIED, Status.RESULT_LOST):
+                self._deliveries.at_once = min(self._deliveries.at_once + 1, BATCH_LIMIT)
                 self.end([key], succeeded(_RESULT))
             elif result.status == Status.INVALID:
                 self.end([key], failed(result.reason, final=True))
             elif result.status == Status.ABANDONED:
+                self._deliveries.at_once = 1
                 self.end([key], again(f"apply raised {result.reason}; correct the program"))
             else:
                 remedy = _IF_TIMER_REFUSED if _is_timer(key) else _IF_REFUSED
@@ -204,8 +213,9 @@ class MachineResource(LocalFenceAdapter):
     async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         made = {each: self._command_for(each) for each in attempts}
         outcomes = {each: outcome for each, outcome in made.items() if isinstance(outcome, AttemptOutcome)}
-        if commands := {each: command for each, command in made.items() if isinstance(command, bytes)}:
-            outcomes |= await self._deliver(token.term, commands)
+        commands = iter([(each, command) for each, command in made.items() if isinstance(command, bytes)])
+        while part := dict(islice(commands, self.deliveries.at_once)):
+            outcomes |= await self._deliver(token.term, part)
         return [outcomes[each] for each in attempts]
 
     def _command_for(self, attempt: Attempt) -> bytes | AttemptOutcome:
