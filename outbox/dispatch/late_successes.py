@@ -40,5 +40,8 @@ class LateSuccesses:
         """Propose all the kept successes. Recording a success twice is harmless."""
         kept, self._kept = self._kept, []
         for late in kept:
-            _LOG.info("late_successes_recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))
-            propose(proposer, late, failed=partial(self.keep, *late))
+            propose(proposer, late, applied=partial(_log_recorded, late), failed=partial(self.keep, *late))
+
+
+def _log_recorded(late: Outcome) -> None:
+    _LOG.info("late_successes_recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))

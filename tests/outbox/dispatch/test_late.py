@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
+
+from structlog.testing import capture_logs
 
 from fencepost.base.token import FencingToken
 from fencepost.outbox.dispatch.late_successes import LATE_ROWS_MAX, LateSuccesses
@@ -88,3 +91,17 @@ def test_number_of_buffered_late_successes_is_bounded() -> None:
     late.keep("ledger", FencingToken(1, 1), [row] * LATE_ROWS_MAX)
     late.keep("ledger", FencingToken(1, 1), [row])
     assert len(late) == LATE_ROWS_MAX
+
+
+def test_late_successes_are_logged_as_recorded_only_once_they_are() -> None:
+    sinks: list[Any] = []
+    loop: Any = SimpleNamespace(propose_internal=lambda kind, data, sink, keys: sinks.append(sink))
+    late = LateSuccesses()
+    late.keep("ledger", FencingToken(1, 1), [OutcomeRow(1, 1, AttemptVerdict.SUCCEEDED, b"", "", 0)])
+    with capture_logs() as logs:
+        late.propose(loop)
+        sinks.pop().refused([True])  # The node has failed, or has been deposed again.
+        assert (logs, len(late)) == ([], 1)
+        late.propose(loop)
+        sinks.pop().applied([True], [], [])
+    assert [(each["event"], each["commands"]) for each in logs] == [("late_successes_recorded", 1)]
