@@ -42,3 +42,10 @@ async def test_a_node_is_caught_up_only_if_it_answers_and_reaches_a_recent_commi
     assert not (await probe(nodes, nodes.look))[0]
     nodes = Nodes(**{"now": 1, "heard_at": 1, **later})
     assert (await probe(nodes, nodes.look))[0] is holds
+
+
+@pytest.mark.parametrize(("heard_at", "found"), [(9.9, "n2 is at index 99"), (1, "n2 does not answer the leader")])
+async def test_a_new_round_does_not_call_a_node_silent_that_has_just_answered(heard_at, found):
+    nodes = Nodes(applied=99, heard_at=heard_at, now=10)
+    holds, text = await CaughtUp("n2", lambda: nodes.now)(nodes, nodes.look)
+    assert (holds, text.partition(";")[0]) == (False, found)

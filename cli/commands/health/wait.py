@@ -151,11 +151,14 @@ class CaughtUp:
         if node not in members:
             return False, f"{node} is not a member{did_you_mean(node, members)}"
         # The leader keeps the match index of a stopped node, so the node must also have answered during this round.
-        if not is_responsive(members[node], within_s=elapsed_s):
+        has_answered = is_responsive(members[node], within_s=elapsed_s)
+        if not has_answered and not is_responsive(members[node]):  # At the start of a round, nobody has answered yet.
             is_refused = node in (await client.ask(GetStatus())).history.conflicts
             return False, refusal_text(node) if is_refused else f"{node} does not answer the leader"
         own = [each for each in (await look()).statuses if each.node_id == node]
         index = min([members[node].match_index or 0, *(each.applied_index for each in own)])
+        if index >= self._target and not has_answered:
+            return False, f"{node} has not answered the leader in the last {elapsed_s:.1f} s"
         return index >= self._target, f"{node} is at index {index}; the commit index was {self._target}"
 
 
