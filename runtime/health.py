@@ -135,6 +135,7 @@ class HealthMonitor(LoopObserver):
         self._nodes.add_to(facts)
         if (court := self._court) is not None:
             facts.stalled_nodes = {node: report.reason for node, report in sorted(court.stalls.reports().items())}
+            facts.stranded = court.stranded()
             facts.machine, facts.machine_version = court.docket.record, court.gate.version
         return facts
 

@@ -189,6 +189,16 @@ class MemberFacts(NamedTuple):
     """How many entries the member lacks. Only a leader knows that."""
 
 
+class Stranded(NamedTuple):
+    """What a leader knows of the voters, if none that is connected has a usable state of the application's machine."""
+
+    absent: Sequence[str]
+    differing: Sequence[str]
+    """Those that still have their own state, which is not the cluster's."""
+    failing: Sequence[str]
+    """Those whose program cannot apply an entry."""
+
+
 @dataclass(slots=True, kw_only=True)
 class Facts:
     now_ns: int = 0
@@ -211,6 +221,7 @@ class Facts:
     lost_effects: Mapping[str, Cause] = field(default_factory=dict)
     stalled_nodes: Mapping[str, str] = field(default_factory=dict)
     """The reason why a member applies no entries, by node."""
+    stranded: Stranded | None = None
     machine: MachineRecord = field(default_factory=MachineRecord)
     machine_version: int = 1
     history_conflicts: Mapping[str, str] = field(default_factory=dict)

@@ -21,7 +21,7 @@ from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
 from ..status import WARNING_SHARE, Finding, Severity
 from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
-from .machine import of_machine
+from .machine import of_machine, remedy_for_stall
 from .nodes import of_nodes
 
 DEGRADED_SHARE = 0.05
@@ -153,7 +153,7 @@ def _refuses(name: str, resource: ResourceFacts, facts: Facts) -> bool:
 def known_causes(facts: Facts) -> Iterator[Finding]:
     found = partial(Finding, "cluster", facts.cluster_id)
     for node, reason in facts.stalled_nodes.items():
-        yield found(Severity.DEGRADED, "node-stalled", f"{node} is stalled: {reason}", "fencepost status")
+        yield found(Severity.DEGRADED, "node-stalled", f"{node} is stalled: {reason}", remedy_for_stall(facts))
     if facts.strangers:
         message = f"it has only one member: naming {', '.join(facts.strangers)} as peers adds no members"
         yield found(Severity.NOTICE, "peers-not-members", message, "fencepost explain CLUSTER_EXISTS")

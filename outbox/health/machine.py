@@ -26,3 +26,16 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
     if record.split:
         message = f"the replicas differ, and are no longer compared: {record.split}"
         yield found("split", message, "make apply deterministic, then choose a state:  fencepost machine keep NODE")
+
+
+def remedy_for_stall(facts: Facts) -> str:
+    """A stalled member usually gets a copy of the state by itself. That needs a voter that has one."""
+    if (stranded := facts.stranded) is None:
+        return "fencepost status"
+    way_out = "put the machine's current files back, or restore a backup"
+    if stranded.failing:
+        way_out = "correct the program"
+    elif stranded.differing:
+        way_out = f"choose among {', '.join(stranded.differing)} with:  fencepost machine keep NODE"
+    start = f"start {', '.join(stranded.absent)}; if that is impossible, " if stranded.absent else ""
+    return f"no connected voter has a state to copy, so {start}{way_out}"

@@ -7,9 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 
 from ....api.handlers.levels import FeatureLevels
 from ....api.handlers.transfer import TransferCalls
+from ....outbox.health.facts import Stranded
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry
+from ....raft.core.events import Role
 from ....raft.core.messages import Ballot, Outcomes, Stalled
+from ....raft.node.apply.staging import Phase
 from ....raft.ports import Randomness
 from ...ports import PeerNetwork
 from ..hosts.interface import Site
@@ -62,6 +65,22 @@ class Court:
         loop, staging = self._site.loop, self._staging
         is_usual = staging.failure is None and not loop.applier.stalled
         self.judge.staged(loop.raft.node_id, staging.reached_index, is_usual=is_usual)
+
+    def stranded(self) -> Stranded | None:
+        """None unless this leader waits for a copy of the state that no connected voter can give."""
+        loop = self._site.loop
+        if loop.raft.role is not Role.LEADER or loop.applier.condition.phase is not Phase.MISSING:
+            return None
+        voters, absent, stalled = self.members.voters(), self.members.disconnected(), self.stalls.reports()
+        present = [node for node in voters if node not in absent]
+        ballots = {node: each for node, each in sorted(self.judge.ballots().items()) if node in present}
+        if any(node not in stalled for node in present) or any(each.able for each in ballots.values()):
+            return None
+        return Stranded(
+            absent=[node for node in voters if node in absent],
+            differing=[node for node, each in ballots.items() if each.differs_at],
+            failing=[node for node, each in ballots.items() if each.failed_index],
+        )
 
     def start(self, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]) -> None:
         """``older`` are the cluster's entries that recovery has left on disk."""

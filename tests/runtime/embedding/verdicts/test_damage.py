@@ -125,7 +125,9 @@ async def test_if_every_voter_is_damaged_the_health_check_fails_and_a_backup_hel
             zero_target(fleet, name)
         await fleet.start()
         await eventually_async(lambda: any(node.status.role == "leader" for node in fleet.nodes.values()))
-        assert ".state is damaged" in await cli(fleet, "check", "health", "--strict", exits=8)
+        output = await cli(fleet, "check", "health", "--strict", exits=8)
+        assert ".state is damaged" in output
+        assert "so put the machine's current files back, or restore a backup" in output
         await fleet.stop(*fleet.names, hand_over=False)
         nodes = ",".join(f"{name}={fleet.settings_of(name).peer}" for name in fleet.names)
         for name in fleet.names:

@@ -1,0 +1,61 @@
+"""If no connected voter has a state to give, waiting does not help. The remedy says what does."""
+
+from __future__ import annotations
+
+import pytest
+
+from fencepost import ApplyContext
+from fencepost.api.machine import KeepState
+from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
+
+from ..disk.support import pass_time, simulated
+from .support import Stores, add, corrected, faulty
+
+pytestmark = pytest.mark.slow
+
+
+def doubling(db, context: ApplyContext, item: str) -> int:
+    return add(db, item, 2)
+
+
+async def remedies(fleet):
+    leader = next(node for node in fleet.nodes.values() if node.status.role == "leader")
+    return {each.remedy for each in leader._started.server.health.findings() if each.cause == "node-stalled"}
+
+
+async def strand(fleet, apply):
+    """Release ``apply`` on two nodes, which give way, and lose the third. Returns the remedy."""
+    await fleet.transfer_leadership("n3")
+    await fleet.nodes["n3"].propose("tea")
+    await fleet.deploy(fleet.release(apply), "n1")
+    for _ in range(COPIES_MAX + 1):
+        await fleet.nodes["n3"].propose("Tea")
+        await pass_time(0.5)
+    assert await remedies(fleet) == {"fencepost status"}
+    await fleet.stop("n2")
+    await fleet.nodes["n3"].propose("Tea")
+    await fleet.stop("n3", hand_over=False)
+    await fleet.deploy(fleet.release(apply), "n2")
+    await pass_time(2)
+    [remedy] = await remedies(fleet)
+    assert remedy.startswith("no connected voter has a state to copy, so start n3; if that is impossible, ")
+    return remedy
+
+
+@simulated
+async def test_one_of_the_states_that_have_given_way_can_be_kept():
+    async with Stores(*[corrected] * 3) as fleet:
+        assert (await strand(fleet, doubling)).endswith("choose among n1, n2 with:  fencepost machine keep NODE")
+        async with fleet.client() as client:
+            await client.ask(KeepState("n1"))
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.copied("n2", fleet.copies["n2"])
+        assert (await fleet.stocks())["tea"] == 3
+
+
+@simulated
+async def test_nodes_on_which_apply_raises_need_a_corrected_program():
+    async with Stores(*[corrected] * 3) as fleet:
+        assert (await strand(fleet, faulty)).endswith("correct the program")
+        await fleet.deploy(fleet.release(corrected), "n1", "n2")
+        assert await fleet.stocks() == {"tea": 1, "Tea": COPIES_MAX + 2}
