@@ -232,7 +232,7 @@ class WiredNode:
         court = self.court = (
             Court(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
         )
-        nodes = self._nodes = NodeWatch(loop, self.transport, self._own_facts)
+        nodes = self._nodes = NodeWatch(loop, self.transport, self._own_facts, settings.stall_after_ns)
         loop.listen(NodeReport, nodes.heard)
         loop.observe(nodes)
         self.health = HealthMonitor(

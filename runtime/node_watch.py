@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,12 +26,26 @@ LOOK_NS = SECOND
 REPEAT_NS = 5 * SECOND
 """How often an unchanged report is sent again, for the peers that have missed it."""
 REPORT_LIFE_NS = 3 * REPEAT_NS
+STAYS_UP_NS = 60 * SECOND
+"""A process that answers for this long, or for half of a short ``stall_after``, has stayed up."""
 
 _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(NodeFacts).decode
 
 
+class _Run(NamedTuple):
+    """A member's latest process."""
+
+    boot: int
+    began_at: int
+    restarts: int = 0
+    """The starts since the member last stayed up."""
+    first_restart_at: int = 0
+
+
 class NodeWatch(LoopObserver):
-    def __init__(self, loop: RaftLoop, network: PeerNetwork, own_facts: Callable[[], NodeFacts]) -> None:
+    def __init__(
+        self, loop: RaftLoop, network: PeerNetwork, own_facts: Callable[[], NodeFacts], stall_after_ns: int
+    ) -> None:
         self._loop = loop
         self._network = network
         self._own_facts = own_facts
@@ -39,6 +54,8 @@ class NodeWatch(LoopObserver):
         self._reports = PeerReports[NodeFacts](loop, network, REPORT_LIFE_NS)
         self._heard_at: dict[str, int] = {}
         """When each member was last known to be up, or else when this node learned of it."""
+        self._stays_up_ns = min(STAYS_UP_NS, stall_after_ns // 2)
+        self._runs: dict[str, _Run] = {}
         self._began_at: dict[tuple[str, str], int] = {}
         """When each current finding about a node appeared, by node and cause."""
 
@@ -78,6 +95,7 @@ class NodeWatch(LoopObserver):
     def add_to(self, facts: Facts) -> None:
         raft, now = self._loop.raft, self._loop.now()
         self._note_who_is_up(now)
+        self._runs = {peer: self._run_of(peer, now) for peer in self._heard_at}
         facts.nodes = self.reports()
         facts.lasted_ns = {key: now - began_at for key, began_at in self._began_at.items()}
         facts.clocks = self._loop.cluster_time.status()
@@ -91,9 +109,20 @@ class NodeWatch(LoopObserver):
                 votes=raft.configuration.is_voter(node),
                 silent_ns=now - self._heard_at.get(node, now),
                 behind=behind.get(node, 0),
+                restarts=(run := self._runs.get(node, _Run(0, now))).restarts,
+                restarting_ns=now - run.first_restart_at if run.restarts else 0,
             )
             for node in raft.configuration.members
         }
+
+    def _run_of(self, peer: str, now: int) -> _Run:
+        """A member that fails soon after each start is never silent for long."""
+        boot, run = self._network.identities.boot_of(peer), self._runs.get(peer)
+        if run is None or not run.boot:
+            return _Run(boot, now)
+        if boot != run.boot:
+            return _Run(boot, now, run.restarts + 1, run.first_restart_at if run.restarts else now)
+        return _Run(boot, run.began_at) if self._heard_at[peer] - run.began_at >= self._stays_up_ns else run
 
     def _note_who_is_up(self, now: int) -> None:
         """A leader goes by the answers to its heartbeats. A follower gets none, and goes by its connections."""

@@ -187,6 +187,10 @@ class MemberFacts(NamedTuple):
     silent_ns: int
     behind: int
     """How many entries the member lacks. Only a leader knows that."""
+    restarts: int = 0
+    """How often the member has been started again since it last stayed up."""
+    restarting_ns: int = 0
+    """The time since the first of those starts."""
 
 
 class Stranded(NamedTuple):

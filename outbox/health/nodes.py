@@ -17,9 +17,11 @@ from ..status import Finding, Severity
 from .facts import Facts, NodeFacts
 
 LAG_ENTRIES_MAX = 10_000
+RESTARTS_MAX = 2
+"""One or two starts can be far apart, because the member was down in between."""
 
 _PASSING = frozenset({"definitions", "retention", "timing", "machine-missing", "lagging", "clock-skew"})
-SEEN_BY_OTHERS = frozenset({"silent", "lagging"})
+SEEN_BY_OTHERS = frozenset({"silent", "restarting", "lagging"})
 """The causes that :func:`of_reports` does not find."""
 _RELOAD = "correct that, and restart the node or, if it has a file, run:  fencepost node reload"
 _KEEP_IDS = (
@@ -63,11 +65,14 @@ def of_nodes(facts: Facts) -> Iterator[Finding]:
 
 def _seen_by_others(facts: Facts) -> Iterator[Finding]:
     for node, member in facts.members.items():
-        found = partial(Finding, "node", node)
+        found, severity = partial(Finding, "node", node), Severity.ATTENTION if member.votes else Severity.NOTICE
         if member.silent_ns >= facts.stall_after_ns:
             message = f"{node} has not answered for over {format_duration(facts.stall_after_ns)}"
             remedy = remedy_for_silence(refused=node in facts.history_conflicts)
-            yield found(Severity.ATTENTION if member.votes else Severity.NOTICE, "silent", message, remedy)
+            yield found(severity, "silent", message, remedy)
+        elif member.restarts > RESTARTS_MAX and member.restarting_ns >= facts.stall_after_ns:
+            message = f"{node} has been started {member.restarts:,} times in a row, and does not stay up"
+            yield found(severity, "restarting", message, "read the end of its log, or why its supervisor stops it")
         elif member.behind > LAG_ENTRIES_MAX:
             message = f"{node} is {member.behind:,} entries behind"
             yield found(

@@ -50,6 +50,26 @@ def test_a_voter_that_is_down_waits_for_a_person_although_the_leader_changes(wor
     assert found(world) == []
 
 
+def test_a_voter_that_keeps_restarting_waits_for_a_person_until_it_stays_up(world):
+    name = follower(world).name
+
+    def restart(times, up_s):
+        for _ in range(times):
+            world.kill(name)
+            world.advance(0.5)
+            world.start(name)
+            world.advance(up_s)
+        return found(world)
+
+    assert restart(3, STALL_S * 0.75) == []
+    assert restart(3, 1.5) == []  # A few quick restarts are somebody's attempts to correct a setting.
+    assert restart(3, 1.5) == [(name, "restarting", "attention")]
+    statuses = [GetStatus().parse_reply(world.reply(node, "status")) for node in world.nodes.values()]
+    assert [each.cause for each in findings_of_all(statuses)] == ["restarting"]
+    world.advance(STALL_S / 2)
+    assert found(world) == []
+
+
 def test_a_voter_whose_connections_stay_open_is_silent_too(world):
     frozen = follower(world)
     world.network.half_open(frozen.name, world.leader().name)
