@@ -9,6 +9,9 @@ from ..status import Finding, Severity
 from .facts import Facts
 
 _DISMISS = "fencepost machine dismiss"
+AFTER_FAILED_MIGRATION = (
+    f"release a corrected migration; or correct the data with proposals, or roll the release back, and run:  {_DISMISS}"
+)
 
 
 def of_machine(facts: Facts) -> Iterator[Finding]:
@@ -22,7 +25,7 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
     if (failed := record.failed_migration) and failed.version > facts.machine_version:
         why = failed.error or "it is listed in skip_entries"
         message = f"the migration to version {failed.version} failed, and changed nothing: {why}"
-        yield found("migration-failed", message, f"release a corrected one, or correct the data and run:  {_DISMISS}")
+        yield found("migration-failed", message, AFTER_FAILED_MIGRATION)
     if record.split:
         message = f"the replicas differ, and are no longer compared: {record.split}"
         yield found("split", message, "make apply deterministic, then choose a state:  fencepost machine keep NODE")

@@ -67,7 +67,8 @@ async def test_a_failed_migration_succeeds_once_the_data_is_corrected_and_the_fi
         await propose(fleet, "a", "a")
         await release(fleet, unique)
         assert "UNIQUE constraint failed" in await shows(fleet, "failed migration to version 2", "machine", "status")
-        assert "correct the data and run:  fencepost machine dismiss" in await cli(fleet, *STRICT, exits=8)
+        remedy = "correct the data with proposals, or roll the release back, and run:  fencepost machine dismiss"
+        assert remedy in await cli(fleet, *STRICT, exits=8)
 
         await propose(fleet, "clear")
         assert "the migration is tried again" in await cli(fleet, "machine", "dismiss")

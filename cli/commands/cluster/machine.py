@@ -22,6 +22,7 @@ from ....api.machine import (
 from ....api.method import R, Request, to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
+from ....outbox.health.machine import AFTER_FAILED_MIGRATION
 from ....transport.client.api import Client
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
@@ -95,7 +96,7 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
     if body.findings.abandoned:
         yield f"correct the program, then:  {_DISMISS}"
     if body.findings.failed_migration:
-        yield f"release a corrected migration, or correct the data and run:  {_DISMISS}"
+        yield AFTER_FAILED_MIGRATION
     if body.findings.split:
         yield "make apply deterministic, then choose a state:  fencepost machine keep NODE"
 
@@ -110,7 +111,7 @@ def dismiss(session: Session) -> None:
     found = _ask(session, DismissFindings())
     lines = [f"dismissed {line}" for line in _finding_lines(found)]
     if found.failed_migration:
-        lines.append("the migration is tried again; see:  fencepost machine status")
+        lines.append("the migration is tried again if every member has it; see:  fencepost machine status")
     if found.split:
         lines.append("the replicas are compared again; see:  fencepost machine status")
     session.render.show_text("MachineDismissal", to_wire(found), lines or ["there is nothing to dismiss"])
@@ -153,7 +154,7 @@ async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_
                 if (failed := now.findings.failed_migration) and failed != earlier.findings.failed_migration:
                     raise CheckFailed(
                         f"the migration to version {failed.version} failed, and changed nothing: {failed.error}",
-                        next_step=f"release a corrected one, or correct the data and run:  {_DISMISS}",
+                        next_step=AFTER_FAILED_MIGRATION,
                     )
                 await asyncio.sleep(_POLL_S)
                 now = await client.ask(GetMachine())
