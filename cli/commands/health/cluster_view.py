@@ -124,6 +124,8 @@ class ClusterView:
             return False
         if not members_in(status) or status.node_id in self.members:
             return False
+        if status.node_id in newest.history.conflicts:  # Separate imports of one file have the same origin.
+            return False
         origins = {status.history.origin, newest.history.origin} - {""}
         return status.incarnation == newest.incarnation and len(origins) <= 1
 

@@ -137,6 +137,8 @@ async def test_nodes_that_were_each_imported_alone_report_each_other_until_they_
         await cluster.nodes["n2"].propose("DELETE FROM items")
         assert "n2 runs a second cluster" in await conflicts_of(cluster, "n1")
         await cli_beside("check", "health", "--endpoints", cluster.settings_of("n1").client, exits=8)
+        await conflicts_of(cluster, "n2")
+        assert "left over" not in await cli_beside("status", "--endpoints", ",".join(cluster.endpoints), exits=None)
         await start_over(cluster, file, *cluster.names)
     assert "n1 is the only member" in printed[0]
 
