@@ -338,7 +338,7 @@ class ProposalApplier(Generic[C, R]):
         is_clean = True
         try:
             command = self._decode(envelope.command)
-            may_warn = self._has_fields and not self.orders.rules and entry.time_ns >= self._warn_at_ns
+            may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
             if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
                 _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)

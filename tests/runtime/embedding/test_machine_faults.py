@@ -280,6 +280,19 @@ def test_every_leader_refuses_a_field_that_a_member_would_drop():
     simulate(run())
 
 
+def test_a_node_that_was_rolled_back_warns_of_the_field_that_its_replay_drops():
+    async def run():
+        machines = iter([WithFees(), Counters()])
+        async with Cluster(1, machine=lambda: next(machines)) as cluster:
+            assert (await cluster.nodes["n1"].propose(AddWithFee("a", 100, fee=10))).result == 91
+            with capture_logs() as logs:
+                await cluster.restart()
+                await cluster.nodes["n1"].read(lambda: None)
+            return dropped(logs), cluster.machines["n1"].values
+
+    assert simulate(run()) == ([["fee"]], {"a": 100})
+
+
 def test_a_leader_of_an_older_release_gets_the_plain_entry(monkeypatch):
     async def run():
         async with Cluster(3, machine=Counters) as cluster:
