@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -70,6 +71,12 @@ class MsgpackCodec(Generic[T]):
 def decoder_of(codec: Codec[T]) -> Callable[[bytes], T]:
     """``codec.decode``, with one call less where that makes no difference."""
     return codec._decoder.decode if isinstance(codec, MsgpackCodec) and type(codec) is MsgpackCodec else codec.decode
+
+
+def decode_on_new_stack(decode: Callable[[bytes], T], data: bytes) -> T:
+    """Python counts a value's nesting and the calls under way against one limit. A new thread has the most room."""
+    with ThreadPoolExecutor(1, "fencepost-decoding") as thread:
+        return thread.submit(decode, data).result()
 
 
 def _dump_model(value: object) -> object:

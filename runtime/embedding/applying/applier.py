@@ -17,7 +17,7 @@ from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
 from ....raft.node.apply.verdicts import Abandoned, Scan
-from ..codec import Codec, decoder_of, dropped_fields, fields_of
+from ..codec import Codec, decode_on_new_stack, decoder_of, dropped_fields, fields_of
 from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
 from .envelope import (
@@ -337,7 +337,10 @@ class ProposalApplier(Generic[C, R]):
     def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
         is_clean = True
         try:
-            command = self._decode(envelope.command)
+            try:
+                command = self._decode(envelope.command)
+            except RecursionError:  # The leader has decoded it, but with fewer calls on its stack.
+                command = decode_on_new_stack(self._decode, envelope.command)
             may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
             if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS

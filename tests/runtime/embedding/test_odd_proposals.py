@@ -1,0 +1,62 @@
+"""Values and rejections that a program's callers can bring about, and that must not stop its nodes."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+import pytest
+
+from fencepost import ApplyContext, CommandInvalid, ProposalRejected
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.runtime.embedding.applying.envelope import Envelope, Status, decode_result, encode_envelope
+from fencepost.runtime.embedding.codec import codecs_of
+from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
+
+from .upgrades import Journal
+
+
+@dataclass
+class TooPoor(ProposalRejected):
+    balance: int
+
+
+class Note(msgspec.Struct):
+    body: Any
+    author: str = ""
+
+
+class Notes(Journal):
+    def apply(self, context: ApplyContext, note: Note) -> None:
+        if note.body == "dear":
+            raise TooPoor(3)
+
+
+def nested(depth):
+    """A note without its author, whose body is so many lists inside each other."""
+    return encode_envelope(Envelope("", None, b"\x81\xa4body" + b"\x91" * depth + b"\x00"))
+
+
+def applied(machine, data, frames=0):
+    if frames:
+        return applied(machine, data, frames - 1)
+    return decode_result(machine.apply(Entry(1, 1, EntryKind.EMBEDDED, 0, data)))
+
+
+@pytest.fixture
+def machine():
+    return EmbeddedMachine(Notes(), *codecs_of(Notes()))
+
+
+def test_the_deepest_value_that_a_leader_accepts_is_applied_on_a_deeper_stack(machine):
+    accepted, refused = 1, 100 * sys.getrecursionlimit()
+    while refused - accepted > 1:
+        depth = (accepted + refused) // 2
+        try:
+            machine.check_proposal(nested(depth))
+            accepted = depth
+        except CommandInvalid:
+            refused = depth
+    assert applied(machine, nested(accepted), frames=30).status == Status.APPLIED
