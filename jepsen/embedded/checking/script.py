@@ -10,7 +10,7 @@ from typing import Any
 from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....raft.core.entry import Entry, EntryKind
-from ....runtime.embedding.applying.applier import CannotApply, ProposalApplier
+from ....runtime.embedding.applying.applier import CannotApply, ProposalApplier, rejection_text
 from ....runtime.embedding.applying.envelope import Status, decode_result, decode_version
 from ....runtime.embedding.codec import Codec, codecs_of
 from .flat import Flat, difference, flatten
@@ -88,7 +88,7 @@ class Script:
             # of the application's.
             is_forbidden = isinstance(error.__cause__, sqlite3.NotSupportedError)
             if isinstance(error, ProposalRejected) and not (is_forbidden or self._migration(number)):
-                return {REJECTED: repr(error.message)}
+                return {REJECTED: repr(rejection_text(error))}
             raise StateMachineFaulty(f"{self.name(number)} raised {error!r}") from error
         raise StateMachineFaulty(f"{self.name(number)} was applied, but {verdict.reason}")
 

@@ -361,7 +361,7 @@ class ProposalApplier(Generic[C, R]):
         except Exception as error:
             if self.rejects and isinstance(error, ProposalRejected):
                 self.rejected += 1
-                return REJECTED, b"", short_text(error.message)
+                return REJECTED, b"", rejection_text(error)
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
             is_clean &= not isinstance(error, BatchLost)
             raise CannotApply(reason, entry.index, _named(error), is_clean=is_clean) from error
@@ -454,6 +454,13 @@ def own_bytes(given: bytes) -> bytes:
 def short_text(error: object) -> str:
     """An application's error message, made short and encodable."""
     return encodable(str(error), 1000)
+
+
+def rejection_text(error: ProposalRejected) -> str:
+    try:
+        return short_text(error.message)
+    except Exception:  # A subclass with an ``__init__`` of its own, such as a dataclass, has no message.
+        return _named(error)
 
 
 def has_effect(executed: Executed) -> bool:

@@ -14,6 +14,7 @@ from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.runtime.embedding.applying.envelope import Envelope, Status, decode_result, encode_envelope
 from fencepost.runtime.embedding.codec import codecs_of
 from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
+from fencepost.testing import check_state_machine
 
 from .upgrades import Journal
 
@@ -60,3 +61,13 @@ def test_the_deepest_value_that_a_leader_accepts_is_applied_on_a_deeper_stack(ma
         except CommandInvalid:
             refused = depth
     assert applied(machine, nested(accepted), frames=30).status == Status.APPLIED
+
+
+def test_a_rejection_needs_no_message(machine):
+    result = applied(machine, encode_envelope(Envelope("", None, machine.commands.encode(Note("dear")))))
+    assert (result.status, result.reason) == (Status.REJECTED, "TooPoor: 3")
+
+
+@pytest.mark.slow
+def test_the_check_of_a_machine_takes_such_a_rejection_too():
+    check_state_machine(Notes, [Note("dear")])
