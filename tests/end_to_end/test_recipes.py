@@ -20,7 +20,7 @@ from ..project.documents import blocks
 from ..project.tree import ROOT
 from ..waiting import eventually
 
-pytestmark = pytest.mark.endure
+pytestmark = pytest.mark.slow
 
 PAGES = [ROOT / "docs" / "web-servers.md", ROOT / "docs" / "production.md"]
 PAGE = PAGES[0].read_text()
@@ -31,6 +31,8 @@ RECIPES = [
     tuple(cell.strip(" `") for cell in line.split("|")[1:-1])
     for line in PAGE.split("| Framework | Server | Reload | Stop |")[1].split("\n\n")[0].splitlines()[2:]
 ]
+[COMMONEST] = (each for each in RECIPES if each[0] == "Django" and each[1].startswith("gunicorn"))
+"""This recipe runs before each merge, and all the other tests in ``make endure``."""
 VARIANTS = [
     ("Django in ready", "python manage.py runserver 8000", "Save a file", "SIGTERM"),
     ("Django", "python manage.py runserver 8000 --noreload", "", "SIGTERM"),
@@ -222,6 +224,7 @@ with sqlite3.connect("db.sqlite3", timeout=30) as database:
 """
 
 
+@pytest.mark.endure
 @pytest.mark.parametrize(
     ("framework", "command"),
     [
@@ -246,7 +249,9 @@ def result_of(client, name):
 
 
 @pytest.mark.parametrize(
-    ("framework", "command", "reload", "stop"), RECIPES + VARIANTS + EARLY, ids=lambda cell: cell[:40]
+    ("framework", "command", "reload", "stop"),
+    [pytest.param(*each, marks=() if each == COMMONEST else pytest.mark.endure) for each in RECIPES + VARIANTS + EARLY],
+    ids=lambda cell: cell[:40],
 )
 def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, command, reload, stop):
     site.write(framework)
@@ -276,6 +281,7 @@ def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, comm
     assert Path("own-hook").exists() == preloads
 
 
+@pytest.mark.endure
 def test_a_second_sigterm_does_not_cut_off_a_handler_in_a_worker_of_hypercorn(site):
     """Hypercorn's own two signals are so close that they often arrive as one."""
     site.write("Flask")
@@ -297,6 +303,7 @@ app.cli.command("own", context_settings={"allow_extra_args": True})(lambda: None
 """
 
 
+@pytest.mark.endure
 @pytest.mark.parametrize(
     ("words", "starts"),
     [("db upgrade", False), ("--app app --debug db upgrade", False), ("--help", False), ("", False), ("own db", True)],
