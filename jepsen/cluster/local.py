@@ -96,11 +96,11 @@ def free_peer_addresses(
     Other callers in any process skip these ports, but a server can still bind them. That lasts until ``reserved``
     closes, or about a minute without it.
     """
-    candidates = (randomness or random.SystemRandom()).sample(_PORTS, len(_PORTS))
+    chance, candidates = randomness or random.SystemRandom(), list(_PORTS)
     found: dict[str, str] = {}
     with contextlib.ExitStack() as held:
         for node in nodes:
-            while not _hold(reserved or held, port := candidates.pop()):
+            while not _hold(reserved or held, port := candidates.pop(chance.randrange(len(candidates)))):
                 if not candidates:
                     raise ConfigurationError("no free ports on 127.0.0.1")
             found[node] = f"127.0.0.1:{port}"

@@ -201,7 +201,10 @@ class SimNode(WiredNode):
     @property
     def active(self) -> bool:
         """Whether this node leads and has claimed every resource."""
-        return self.leads and all(each.activation == "active" for each in self.effects.status().values())
+        if not self.leads:
+            return False
+        # A simulation may ask this after every event, so it must not build the whole status.
+        return sum(each.state == "active" for each in self.effects.sessions()) == len(self.effects.resources)
 
     def __repr__(self) -> str:
         return f"<{self.name} boot {self.boot} {self.raft.role.value} t{self.raft.current_term}>"

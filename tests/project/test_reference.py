@@ -13,14 +13,19 @@ from fencepost.transport.wire.codec import Ping
 from . import facts, python_reference, reference, state_diagram
 
 
-def test_the_pages_are_up_to_date() -> None:
+@pytest.fixture(scope="module")
+def pages() -> dict[str, str]:
+    return reference.pages()
+
+
+def test_the_pages_are_up_to_date(pages: dict[str, str]) -> None:
     written = {page.name: page.read_text(encoding="utf-8") for page in reference.FOLDER.iterdir()}
     generated = {name: text for name, text in written.items() if text.startswith(reference.NOTICE)}
-    assert generated == reference.pages(), "run: python -m tests.project.reference"
+    assert generated == pages, "run: python -m tests.project.reference"
 
 
-def test_fields_that_a_type_checker_sees_differently_are_listed() -> None:
-    section = reference.pages()["python.md"].partition("### Ending\n")[2].partition("###")[0]
+def test_fields_that_a_type_checker_sees_differently_are_listed(pages: dict[str, str]) -> None:
+    section = pages["python.md"].partition("### Ending\n")[2].partition("###")[0]
     assert [field.name for field in fields(Ending) if f"- `{field.name}: " not in section] == []
 
 
@@ -34,14 +39,14 @@ def test_a_removed_transition_changes_the_state_diagram(monkeypatch: pytest.Monk
     assert "dead --> committed" not in state_diagram.page()
 
 
-def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "12,345" not in reference.pages()["limits.md"]
+def test_a_changed_limit_changes_the_page(pages: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "12,345" not in pages["limits.md"]
     monkeypatch.setattr("fencepost.outbox.service.admission.UNDEFINED_NAMES_MAX", 12_345)
-    assert "12,345" in reference.pages()["limits.md"]
+    assert "12,345" in "".join(reference._limits())
 
 
-def test_a_setting_shared_by_several_resource_kinds_is_listed_once() -> None:
-    page = reference.pages()["configuration.md"].partition("## [sources.NAME]")[0]  # Sources have their own table.
+def test_a_setting_shared_by_several_resource_kinds_is_listed_once(pages: dict[str, str]) -> None:
+    page = pages["configuration.md"].partition("## [sources.NAME]")[0]  # Sources have their own table.
     assert page.count("| `on_dead` |") == page.count("| `url_env` |") == 1
 
 
@@ -50,8 +55,8 @@ def test_the_reference_describes_exactly_the_json_document_types_that_are_printe
     assert set(reference.kinds()) | {"Error", "Notice"} == set(facts.KINDS)
 
 
-def test_reference_lists_every_cli_command() -> None:
-    page = reference.pages()["cli.md"]
+def test_reference_lists_every_cli_command(pages: dict[str, str]) -> None:
+    page = pages["cli.md"]
     paths = [path for path, _ in reference.commands(root)]
     assert len(paths) > 10
     assert [path for path in paths if f"## {path}\n" not in page] == []
@@ -68,8 +73,8 @@ def test_a_generated_docstring_does_not_count(monkeypatch: pytest.MonkeyPatch) -
     assert list(python_reference.undocumented()) == ["fencepost.plugin.Ping"]
 
 
-def test_python_page_has_inherited_methods_and_no_internal_ones() -> None:
-    page = reference.pages()["python.md"]
+def test_python_page_has_inherited_methods_and_no_internal_ones(pages: dict[str, str]) -> None:
+    page = pages["python.md"]
     assert all(f"#### {name}\n" in page for name in ("Client.submit", "Client.status"))
     assert "- `status`. The blocking form of `Client.status`." in page
     assert "Outbox.bind" not in page

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from contextlib import contextmanager
 
-from fencepost.base.units import SECOND
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.sim.clock import SimClock
 from fencepost.jepsen.sim.node import DATA_DIRECTORY, peer_address
 from fencepost.jepsen.sim.resource import ResourceSpec
@@ -16,8 +16,11 @@ from fencepost.outbox.state.follow_ups import follow_ups_of
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.raft.core.options import Options
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
+FEW_TICKS = Options(heartbeat_interval=330 * MILLISECOND)
+"""The node has no followers, and its idle ticks would take much of a test's time."""
 STEADY = ResourceSettings(tail=0)
 RESOURCES = (
     ResourceSpec("db", effects=("credit", "relay", "report"), queryable=True, settings=STEADY),
@@ -31,7 +34,8 @@ class SimShop(World):
 
     def __init__(self, **options):
         on_end = {("cards", "credit"): OnEnd("db", "credit")}
-        super().__init__(1, 1, resources=RESOURCES, disk=DiskSettings(tail=0), on_end=on_end, source=True, **options)
+        disk = DiskSettings(tail=0)
+        super().__init__(1, 1, options=FEW_TICKS, resources=RESOURCES, disk=disk, on_end=on_end, source=True, **options)
         self.host, self.operator = self.hosts["n1"], self.client()
         self.rows = {}
         """The commands of the transactions that the database has, by id."""
