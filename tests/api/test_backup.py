@@ -89,6 +89,7 @@ def test_part_of_a_backup_download_can_be_requested_again_but_not_skipped() -> N
         assert world.error(leader, "snapshot.next", session=session, sequence=2).code == "COMMAND_INVALID"
 
 
+@pytest.mark.slow
 def test_repeated_request_for_a_backup_part_waits_until_that_part_is_ready() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
@@ -119,6 +120,7 @@ def test_backup_sessions_are_limited_and_expire() -> None:
         assert world.error(leader, "snapshot.next", session=sessions[0], sequence=0).code == "NOT_FOUND"
 
 
+@pytest.mark.slow
 def test_abandoned_backup_releases_its_captured_state() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()

@@ -8,6 +8,7 @@ from fencepost.jepsen.proof.watchdog import watchdog
 from fencepost.jepsen.sim.agenda import Endless
 
 
+@pytest.mark.slow
 def test_run_fails_at_event_limit():
     plan = plan_of(1, SHORT)._replace(faults=(), safety_ns=0, quiet_ns=0)
     events = run_plan(plan)[0].events

@@ -16,7 +16,8 @@ def short_plan(votes: int) -> Plan:
     return plan_of(3, SHORT, focus=Focus(" ".join(MACHINE_KINDS), settings, faults=6))
 
 
-@pytest.mark.parametrize("votes", [0, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("votes", [0, 1])
 def test_a_machine_on_disk_survives_its_faults_and_the_run_repeats_exactly(votes: int) -> None:
     (first, run), (again, _) = run_plan(short_plan(votes)), run_plan(short_plan(votes))
     assert run.world.hosts["n1"].node.applier.cluster.machine.admitted.votes == votes

@@ -13,6 +13,7 @@ from fencepost.jepsen.sim.streams import stream
 SEEDS = range(1, 400)
 
 
+@pytest.mark.slow
 def test_plan_depends_only_on_seed() -> None:
     for seed in SEEDS:
         assert plan_of(seed) == plan_of(seed)

@@ -31,6 +31,7 @@ def answer_one(world, leader):
     world.advance(0.0005)
 
 
+@pytest.mark.slow
 def test_calls_that_end_one_by_one_share_writes_and_nothing_is_dispatched_ahead():
     with keyed() as world:
         leader, ids = world.active_leader(), names(200)

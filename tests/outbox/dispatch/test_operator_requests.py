@@ -204,6 +204,7 @@ def test_leader_does_not_keep_the_distant_deadlines_of_finished_commands() -> No
         assert len(leader.effects.acting._deadlines._deadlines) < 1200
 
 
+@pytest.mark.slow
 def test_a_quiet_cluster_appends_nothing_unless_something_is_due() -> None:
     with World() as world:
         leader = world.active_leader()

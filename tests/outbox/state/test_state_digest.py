@@ -47,6 +47,7 @@ def test_the_same_log_gives_the_same_digest_also_through_a_snapshot(seed: int) -
     assert restored.state_digest() == digest
 
 
+@pytest.mark.slow
 def test_skipped_entry_changes_the_final_digest() -> None:
     """Leave out one entry at a time. The digests must differ exactly if the resulting states do."""
     walk = walked(3)

@@ -94,6 +94,7 @@ def test_random_runs_keep_all_properties(seed):
     run(seed)
 
 
+@pytest.mark.slow
 def test_idle_cluster_elects_once():
     world = Cluster()
     world.run_for(60 * SECOND)

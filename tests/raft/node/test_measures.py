@@ -27,6 +27,7 @@ def happened(node: SimNode) -> list[tuple[str, Any]]:
 # -- leadership -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.requirement(42, 95, 96)
 def test_leadership_duration_and_lease_margin_are_measured() -> None:
     with World(seed=1) as world:

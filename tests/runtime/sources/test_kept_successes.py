@@ -100,6 +100,7 @@ def test_next_leader_goes_on_wherever_the_restoration_was_interrupted(shop, monk
     assert sorted(shop.states("credit")) == ["failed", *["succeeded"] * 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shop", [{"retention": Retention(SECOND)}], indirect=True)
 def test_success_that_is_forgotten_during_the_restoration_gets_no_second_follow_up(shop, monkeypatch):
     async def take_for_ever(self, *_):

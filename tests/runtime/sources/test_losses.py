@@ -239,6 +239,7 @@ def test_redo_names_a_command_that_waits_behind_a_scheduled_one(shop):
     assert (shop.executions()["grant"], shop.losses(accepted=True)) == (1, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("target", ["mail", "cards"])
 @pytest.mark.parametrize("cancels_second", [False, True])
@@ -393,6 +394,7 @@ def test_effect_that_was_lost_while_no_sample_was_answered_is_found(shop, monkey
     assert shop.losses() == [("effect", "lost")]
 
 
+@pytest.mark.slow
 def test_check_that_times_out_is_reported_while_it_holds_up_a_command(shop, monkeypatch):
     async def time_out(client, *_):
         until_ns = shop.now_ns + 2 * SECOND

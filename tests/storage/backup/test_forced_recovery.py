@@ -160,6 +160,7 @@ def test_recovery_interrupted_at_any_step_can_be_completed() -> None:
     assert seen == {"old", "unfinished", "new"}
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S14")
 def test_resumed_recovery_can_itself_be_interrupted() -> None:
     disk = used()

@@ -69,6 +69,7 @@ async def test_bookmarks_are_deleted_once_a_snapshot_covers_them(monkeypatch):
         assert len(cluster.files["n1"].written[1]) < 50
 
 
+@pytest.mark.slow
 @simulated
 async def test_digests_agree_over_a_replay_and_a_node_whose_files_differ_takes_a_copy():
     async with accounts(3) as cluster:

@@ -12,6 +12,7 @@ from ....waiting import eventually_async
 from .support import accounts, deposit, pass_time, simulated
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_slow_machine_refuses_proposals_and_keeps_its_leader():
     async with accounts(3) as cluster:
@@ -110,6 +111,7 @@ async def test_a_restart_waits_for_the_machine_that_outlasts_its_node():
         assert await cluster.nodes["n1"].read(int) == 2
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_results_of_a_batch_are_dropped_if_a_snapshot_replaces_the_state_meanwhile():
     async with accounts(3) as cluster:

@@ -25,6 +25,7 @@ def keep_in_queue(patch):
     patch.setattr(FollowUps, "enqueue", lambda self: None)
 
 
+@pytest.mark.slow
 @both
 @simulated
 async def test_a_follower_awaits_the_commands_and_a_repeat_names_the_same(on_disk):

@@ -52,6 +52,7 @@ def fail(*arguments):
     raise RuntimeError("not now")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_copy_needs_no_room_in_either_data_directory_and_can_be_passed_on():
     async with stores() as cluster:
@@ -133,6 +134,7 @@ async def test_a_copy_that_no_snapshot_relies_on_is_deleted_at_the_next_start():
         assert await cluster.nodes["n2"].read(total) == SIZE
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_copy_that_fails_the_check_is_not_acknowledged():
     class Garbling(SqliteMachine):
