@@ -76,6 +76,7 @@ async def test_a_corrected_program_does_not_apply_it_in_a_replay_nor_on_a_member
         await fleet.nodes["n3"].propose("Tea", id="new")
         async with aclosing(fleet.nodes["n1"].entries()) as entries:
             assert [(await anext(entries)).operation_id for _ in range(2)] == ["", "new"]
+        await pass_time(3)
         assert not fleet.copies
 
 
@@ -123,6 +124,7 @@ async def test_the_option_keeps_the_stop_and_skip_entries_can_be_removed_afterwa
         await fleet.nodes["n1"].add_member("n4", await fleet.start_new("n4"))
         with pytest.raises(CommandInvalid, match="skip_entries"):
             await fleet.nodes["n4"].propose("Tea", id="bad")
+        await pass_time(3)
         assert (await fleet.stocks(), fleet.copies) == ({"tea": 1}, {})
 
 
@@ -224,6 +226,7 @@ async def test_a_failed_migration_leaves_the_old_version(remedy):
             await fleet.record(Dismiss(fleet.nodes["n1"].status.applied_index))
         await fleet.reaches(1 if remedy == "rollback" else 2)
         assert ("migration-failed" in await fleet.findings()) == (remedy == "rollback")
+        await pass_time(3)
         assert (await fleet.stocks(), fleet.copies) == ({"tea": 2, "milk": 1}, {})
 
 

@@ -113,6 +113,7 @@ async def test_a_program_that_stores_chance_keeps_running_and_is_reported(down):
             await node.propose("code")
             assert (await node.read(stock))["tea"] == 1
         assert f"the outcome of entry {first.index} differs" in (await fleet.findings())["split"]
+        await pass_time(3)
         assert not fleet.copies
 
 
