@@ -12,13 +12,16 @@ _FTS5 = "'_content', '_docsize', '_data', '_idx', '_config'"
 _FTS4 = "'_content', '_docsize', '_segments', '_segdir', '_stat'"
 _RTREE = "'_node', '_rowid', '_parent'"
 _SUFFIX = "substr(t.name, length(v.name) + 1)"
+_HEAD = """rtrim(lower(substr(sql, 1, instr(sql || '(', '(') - 1)), ' "''`]' || char(9, 10, 12, 13))"""
+"""The definition of a virtual table up to its module's name. The arguments after that can hold any text."""
 _IS_SHADOW = f"""CASE
-    WHEN instr(lower(v.sql), ' using fts5') THEN {_SUFFIX} IN ({_FTS5})
-    WHEN instr(lower(v.sql), ' using fts') THEN {_SUFFIX} IN ({_FTS4})
-    WHEN instr(lower(v.sql), ' using rtree') THEN {_SUFFIX} IN ({_RTREE})
+    WHEN v.head GLOB '*fts5' THEN {_SUFFIX} IN ({_FTS5})
+    WHEN v.head GLOB '*fts[34]' THEN {_SUFFIX} IN ({_FTS4})
+    WHEN v.head GLOB '*rtree' OR v.head GLOB '*rtree_i32' THEN {_SUFFIX} IN ({_RTREE})
     ELSE {_SUFFIX} IN ({_FTS5}, {_FTS4}, {_RTREE}) END"""
 """A name that only another module would use is the application's own."""
-OWNER = f"""(SELECT v.name FROM (SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage LIMIT -1) v
+OWNER = f"""(SELECT v.name
+    FROM (SELECT name, {_HEAD} AS head FROM sqlite_master WHERE type = 'table' AND NOT rootpage LIMIT -1) v
     WHERE substr(t.name, 1, length(v.name)) = v.name AND {_IS_SHADOW})"""
 """The virtual table that SQLite stores in the table ``t``, or NULL."""
 NOT_OURS = f"t.name NOT GLOB '{OWN_PREFIX}*'"

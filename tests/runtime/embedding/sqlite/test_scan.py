@@ -224,3 +224,19 @@ def test_a_pass_leaves_a_table_that_grows_faster_than_it_is_read(machine, monkey
             cursor = machine._scan(*cursor)[1]
             batch(machine, grow)
         assert cursor[0] == "t"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "x\nUSING rtree(k, low, high)",
+        'x USING\t"RTREE_I32"\n(k, low, high)',
+        "x USING rtree(k, low, high -- Names are searched using fts5.\n)",
+        "x USING fts4(a /* Not using fts5. */)",
+        "x USING  fts3",
+    ],
+)
+def test_the_wording_of_a_virtual_table_does_not_change_which_tables_are_the_programs(machine, text):
+    batch(machine, f"CREATE VIRTUAL TABLE {text}", "CREATE TABLE x_data (v)")
+    scanned = {name for (name,) in machine._database.writer.own(f"SELECT name FROM ({scan._TABLES})").fetchall()}
+    assert scanned - {"t", "x_content", "x_rowid"} == {"x_data"}
