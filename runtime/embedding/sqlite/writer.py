@@ -16,6 +16,7 @@ from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
 from .statements import checked_verb, has_word, refused
+from .tables import INTERNAL, quoted
 from .temporary import TEMPORARY
 from .written import Written
 
@@ -50,9 +51,12 @@ _FAULTS = {
 
 The statement may be half done, so the whole command fails. If the cause is damage, it fails only on this node.
 """
-_USED_UP = "an AUTOINCREMENT key has no values left; lower it in sqlite_sequence"
-_HAS_USED_UP = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {NO_ROWID - 2**32} -- internal"
-"""The statement that has failed may itself have taken the last values, and that has been undone."""
+_USED_UP = "an AUTOINCREMENT key has no values left; lower the largest key, and its value in sqlite_sequence"
+_HIGH_ROWID = NO_ROWID - 2**32
+"""From here, one statement can take the last values of a sequence. When it fails, that is undone."""
+_HAS_HIGH_SEQUENCE = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {_HIGH_ROWID} -- internal"
+_COUNTED_TABLES = "SELECT name FROM sqlite_master WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%' -- internal"
+_NOTE_HIGH = f"{OWN_PREFIX}_note_high"
 _FORGET_ROWID = f"REPLACE INTO temp.{OWN_PREFIX}_rowid VALUES ({NO_ROWID}) -- internal"
 _UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
     WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
@@ -67,7 +71,7 @@ class Writer(Connection):
         super().__init__(path, mode, on_connect=on_connect)
         self._functions = Functions(self)
         self._rules = RULES_VERSION
-        self._changes_schema = self._changed_schema = False
+        self._changes_schema = self._changed_schema = self._met_high_rowid = False
         self._children: dict[str, list[str]] = {}
         self._marks: dict[str, dropping.Excused] = {}
         self._altered: str | None = None
@@ -80,6 +84,7 @@ class Writer(Connection):
             for setting in _SETTINGS:
                 self.own(f"PRAGMA {setting}").fetchall()
             self.own(f"CREATE TEMP TABLE {OWN_PREFIX}_rowid (id INTEGER PRIMARY KEY)")
+            sqlite3.Connection.create_function(self, _NOTE_HIGH, 0, self._note_high_rowid)
             self._guard_rowids()
             timeless.guard(self)
             if compare:
@@ -103,7 +108,7 @@ class Writer(Connection):
     def lend(self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         """Call ``function(*arguments)`` in the batch, and undo its changes if it raises."""
         functions = self._functions
-        self.row_sum, self.refusal, self.fault = 0, None, None
+        self.row_sum, self.refusal, self.fault, self._met_high_rowid = 0, None, None, False
         if (rules := context.__dict__.get("rules", RULES_VERSION)) != self._rules:
             functions.follow_rules(has_now=rules >= 2)
             self._rules = rules
@@ -177,9 +182,22 @@ class Writer(Connection):
 
     def _fault_of(self, code: int) -> str | None:
         if code == sqlite3.SQLITE_FULL:  # SQLite reports a sequence that is used up as a full disk.
-            with suppress(sqlite3.Error):  # Most databases have no sequences.
-                return _USED_UP if self.own(_HAS_USED_UP).fetchall() else None
+            return _USED_UP if self._met_high_rowid or self._has_high_key() else None
         return _FAULTS.get(code)
+
+    def _note_high_rowid(self) -> None:
+        self._met_high_rowid = True
+
+    def _has_high_key(self) -> bool:
+        """A sequence goes on from its stored value or from the largest key, which an update can have raised."""
+        high = f"WHERE _rowid_ >= {_HIGH_ROWID} LIMIT 1{INTERNAL}"
+        tables = (f"SELECT 1 FROM main.{quoted(name)} {high}" for (name,) in self._rows_if_any(_COUNTED_TABLES))
+        return any(map(self._rows_if_any, [_HAS_HIGH_SEQUENCE, *tables]))
+
+    def _rows_if_any(self, query: str) -> list[Any]:
+        with suppress(sqlite3.Error):  # The database may have no sequences, and a table no rowids.
+            return self.own(query).fetchall()
+        return []
 
     def _control(self, sql: str) -> sqlite3.Cursor:
         if self.failure is not None:  # The application may have caught it.
@@ -281,11 +299,13 @@ class Writer(Connection):
             table = 'main."' + name.replace('"', '""') + '"'
             if name.startswith(OWN_PREFIX) or not self.compiles(f"SELECT _rowid_ FROM {table}"):
                 continue
+            lowest, note = (_HIGH_ROWID, f"SELECT {_NOTE_HIGH}();") if has_sequence else (NO_ROWID, "")
             # Even an ignored row advances a sequence.
             for event in ("AFTER INSERT", "AFTER UPDATE", *["BEFORE INSERT"] * has_sequence):
                 self.own(
                     f"CREATE TEMP TRIGGER {OWN_PREFIX}_{next(self.numbers)} {event} ON {table} "
-                    f"WHEN new._rowid_ = {NO_ROWID} BEGIN SELECT RAISE(ABORT, 'a rowid must be below 2**63 - 1'); END"
+                    f"WHEN new._rowid_ >= {lowest} BEGIN {note} "
+                    f"SELECT RAISE(ABORT, 'a rowid must be below 2**63 - 1') WHERE new._rowid_ = {NO_ROWID}; END"
                 )
 
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> Exception | None:

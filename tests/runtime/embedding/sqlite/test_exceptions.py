@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 import pytest
 
 from fencepost import ApplyContext
+from fencepost.base.errors import StorageFull
 
 from .support import CONTEXT, SCHEMA, add, batch, column, execute, opened, script, slices
 
@@ -38,6 +39,7 @@ def create_while_reading(db):
         db.execute(f"CREATE TABLE x{number} (k)")
 
 
+COUNTED = f"{TABLES}; CREATE TABLE counted (k INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE)"
 FAULTS = [
     (lambda db: {}[db.execute("INSERT INTO t (k) VALUES (5), (6) RETURNING k")], KeyError, "Cursor"),
     (lambda db: datetime.fromtimestamp(10**18, UTC), (OSError, ValueError, OverflowError), "large|range"),
@@ -91,7 +93,30 @@ def test_a_sequence_that_is_used_up_is_no_full_disk(tmp_path, rows):
         with pytest.raises(sqlite3.DatabaseError, match="AUTOINCREMENT"):
             machine.apply(CONTEXT, script(f"INSERT OR IGNORE INTO counted (v) VALUES {rows};" * 2))
 
-    schema = f"{TABLES}; CREATE TABLE counted (k INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE)"
-    with opened(tmp_path / "db", schema) as machine:
+    with opened(tmp_path / "db", COUNTED) as machine:
         batch(machine, f"INSERT INTO counted VALUES ({2**63 - 2}, 1)")
         check_that_batch_goes_on(machine, fail)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "rows"),
+    [(f"UPDATE counted SET k = {2**63 - 2}", "(NULL, 1)"), ("SELECT 1", f"({2**63 - 2}, 1)")],
+)
+def test_a_sequence_that_one_statement_uses_up_is_no_full_disk(tmp_path, earlier, rows):
+    def fail():
+        with pytest.raises(sqlite3.DatabaseError, match="AUTOINCREMENT"):
+            machine.apply(CONTEXT, f"INSERT OR IGNORE INTO counted VALUES {rows}, (NULL, 1), (NULL, 1)")
+
+    with opened(tmp_path / "db", COUNTED) as machine:
+        batch(machine, "INSERT INTO counted VALUES (1, 1)", earlier)
+    with opened(tmp_path / "db", COUNTED) as machine:
+        check_that_batch_goes_on(machine, fail)
+
+
+def test_a_full_disk_is_not_taken_for_a_sequence_that_an_earlier_proposal_has_used_up(tmp_path):
+    with opened(tmp_path / "db", COUNTED) as machine:
+        with pytest.raises(sqlite3.DatabaseError, match="AUTOINCREMENT"):
+            machine.apply(CONTEXT, f"INSERT OR IGNORE INTO counted VALUES ({2**63 - 2}, 1), (NULL, 1), (NULL, 1)")
+        machine._database.writer.own("PRAGMA max_page_count = 1").fetchall()
+        with pytest.raises(StorageFull):
+            machine.apply(CONTEXT, "INSERT INTO counted (v) VALUES (zeroblob(100000))")
