@@ -7,11 +7,11 @@ from itertools import count
 
 import pytest
 
-from fencepost import ApplyContext
+from fencepost import ApplyContext, SqliteMachine
 from fencepost.raft.node.apply.verdicts import Keep
 
 from ..disk.support import pass_time, simulated
-from .support import Stores, add, stock
+from .support import SCHEMA, Stores, add, stock
 
 pytestmark = pytest.mark.slow
 
@@ -51,13 +51,26 @@ async def test_votes_on_entries_from_before_the_choice_do_not_split_the_replicas
         assert await fleet.stocks() == {"tea": kept}
 
 
+class OwnRestore(SqliteMachine):
+    """Such a machine has no inbox, so its copy arrives inside the snapshot."""
+
+    def restore(self, chunks, index, bookmark):
+        super().restore(chunks, index, bookmark)
+
+
+class RestoringStores(Stores):
+    def release(self, apply):
+        return lambda path: OwnRestore(path, schema=SCHEMA, apply=apply)
+
+
+@pytest.mark.parametrize("stores", [Stores, RestoringStores])
 @simulated
-async def test_a_node_that_was_down_takes_the_chosen_state_from_a_snapshot():
-    async with Stores(*[gambling] * 3, retained_entries=1) as fleet:
+async def test_a_node_that_was_down_takes_the_chosen_state_from_a_snapshot(stores):
+    async with stores(*[gambling] * 3, retained_entries=1) as fleet:
         node = await split(fleet)
         await fleet.stop("n3")
         await fleet.record(Keep("n1"))
-        await fleet.copied("n2")
+        await fleet.stocks()
         await pass_time(1)
         await node.snapshot()
         await fleet.start("n3")
