@@ -154,3 +154,13 @@ def test_the_chunks_are_kept_only_if_a_bounded_search_finds_a_connection(depth, 
     for _ in range(depth):
         machine.db = [machine.db]
     assert (prepare_state(machine, chunks)() is not chunks) is is_found
+
+
+def test_the_search_runs_none_of_the_programs_code():
+    class Rows(dict):
+        def __len__(self):
+            raise sqlite3.ProgrammingError("this is another thread")
+
+    machine = Decoding()
+    machine.rows = Rows()
+    assert prepare_state(machine, iter([b"a"]))() == b"a"

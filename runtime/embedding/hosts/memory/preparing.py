@@ -19,6 +19,7 @@ OBJECTS_MAX = 1000
 """The search for connections looks at this many objects, the nearest first, however large the state is."""
 ITEMS_MAX = 100
 """A longer collection holds data, and is not searched."""
+_COLLECTIONS: tuple[Any, ...] = (dict, list, tuple, set, frozenset, deque)
 
 
 def prepare_state(machine: PreparingMachine, chunks: Iterator[bytes]) -> Callable[[], Any]:
@@ -41,7 +42,8 @@ def _connections_in(root: object) -> list[sqlite3.Connection]:
         kind = type(each)  # Unlike isinstance, this does not make a lazy proxy load its object.
         if issubclass(kind, type | ModuleType | FunctionType):  # These lead to the whole program.
             continue
-        if issubclass(kind, dict | list | tuple | set | frozenset | deque) and len(each) > ITEMS_MAX:
+        # The length of a subclass may be a query, which would fail on this thread.
+        if any(issubclass(kind, base) and base.__len__(each) > ITEMS_MAX for base in _COLLECTIONS):
             continue
         for part in gc.get_referents(each)[: OBJECTS_MAX - len(found)]:
             if id(part) not in seen:
