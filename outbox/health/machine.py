@@ -40,5 +40,7 @@ def remedy_for_stall(facts: Facts) -> str:
         way_out = "correct the program"
     elif stranded.differing:
         way_out = f"choose among {', '.join(stranded.differing)} with:  fencepost machine keep NODE"
+    elif (admitted := facts.machine.admitted) and admitted.library:  # A restore would lose work needlessly.
+        way_out += "; but if you have edited the databases by hand, delete their -sums files and restart the nodes"
     start = f"start {', '.join(stranded.absent)}; if that is impossible, " if stranded.absent else ""
     return f"no connected voter has a state to copy, so {start}{way_out}"

@@ -59,3 +59,22 @@ async def test_nodes_on_which_apply_raises_need_a_corrected_program():
         assert (await strand(fleet, faulty)).endswith("correct the program")
         await fleet.deploy(fleet.release(corrected), "n1", "n2")
         assert await fleet.stocks() == {"tea": 1, "Tea": COPIES_MAX + 2}
+
+
+@simulated
+async def test_files_that_were_all_edited_by_hand_need_no_backup():
+    async with Stores(corrected, corrected) as fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.stocks()
+        await fleet.stop(*fleet.names)
+        for name in fleet.names:
+            fleet.alter(name, "UPDATE stock SET count = 7")
+        await fleet.start()
+        await pass_time(2)
+        [remedy] = await remedies(fleet)
+        assert "if you have edited the databases by hand, delete their -sums files and restart the nodes" in remedy
+        await fleet.stop(*fleet.names, hand_over=False)
+        for path in fleet.folder.glob("*-sums"):
+            path.unlink()
+        await fleet.start()
+        assert await fleet.stocks() == {"tea": 7}
