@@ -103,7 +103,8 @@ def statements(dialect: str, columns: Callable[[str], Collection[str]] | None) -
     wrapper = _IF_PERMITTED if dialect == "postgresql" else "{}"
     endings = source.ENDINGS_MIGRATION.removesuffix(";\n")
     of_ledger = map(wrapper.format, ledger.statements(dialect, in_migration=True))
-    return [*filter(None, (*script.split(";\n"), endings, *source.RIGHTS_MIGRATION.split(";\n"))), *of_ledger]
+    # The ledger's statement revokes on its own tables. Doing that before it has its lock could deadlock with a node.
+    return [*filter(None, (*script.split(";\n"), endings, source.REVOKE_TRIGGERS.removesuffix(";"))), *of_ledger]
 
 
 def _columns(connection: Any, table: str) -> list[str]:

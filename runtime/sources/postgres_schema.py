@@ -67,11 +67,11 @@ CREATE TRIGGER fencepost_notify AFTER INSERT ON fencepost_outbox FOR EACH STATEM
     EXECUTE FUNCTION fencepost_outbox_notify();
 {_KEPT_TABLE}{_FOLLOW_REPLICATION}"""
 """Leaves ``fencepost_endings`` to ``ENDINGS_MIGRATION``, which copies the grants if the other tables exist already."""
-_REVOKE_TRIGGERS = revoke_triggers(
+REVOKE_TRIGGERS = revoke_triggers(
     "(SELECT relnamespace FROM pg_catalog.pg_class WHERE oid = to_regclass('fencepost_outbox'))",
     ("fencepost_outbox", "fencepost_source", "fencepost_kept", "fencepost_endings"),
 )
-SCHEMA = f"{BASE_SCHEMA}{_ENDINGS_TABLE}\n{_REVOKE_TRIGGERS}\n"
+SCHEMA = f"{BASE_SCHEMA}{_ENDINGS_TABLE}\n{REVOKE_TRIGGERS}\n"
 MIGRATION = """\
 ALTER TABLE fencepost_outbox
     ADD COLUMN not_before timestamptz,
@@ -124,7 +124,7 @@ PERFORM set_config('search_path', old_path, true), set_config('lock_timeout', ol
 END $migration$;
 """
 """One statement that adds what the tables of 0.5.0 lack. It locks no table that is up to date."""
-RIGHTS_MIGRATION = f"{_REVOKE_TRIGGERS}\n{LEDGER_REVOCATION}\n"
+RIGHTS_MIGRATION = f"{REVOKE_TRIGGERS}\n{LEDGER_REVOCATION}\n"
 """Takes back the privilege TRIGGER, which releases up to 0.6.0 left with the roles that had it by default."""
 
 _MAY_MIGRATE = """SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')

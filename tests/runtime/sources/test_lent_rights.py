@@ -1,18 +1,20 @@
 """No role of PostgreSQL gains the rights of the role that has made fencepost's tables, or else health says so."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import psycopg
 import pytest
 
 from fencepost import Command
+from fencepost.resources.postgres.tables import REVOKE_TRIGGERS, SCHEMA_LOCK
 from fencepost.runtime.application.migrations import DROP_TABLES, statements
 from fencepost.runtime.guards import scripts
 from fencepost.runtime.sources import relay
 from fencepost.runtime.sources.postgres import RIGHTS_MIGRATION, SCHEMA
 
 from ...servers.postgres import login_role
-from ...waiting import eventually_async
+from ...waiting import eventually, eventually_async
 from .support import only_postgres
 
 pytestmark = only_postgres
@@ -96,6 +98,22 @@ async def test_migration_takes_that_right_back(shop, urls, tool, grantee):
             RIGHTS_MIGRATION if tool == "printed" else ";".join(statements("postgresql", lambda _: ["serial"]))
         )
     assert with_trigger_right(shop) == []
+
+
+def test_migration_does_not_deadlock_with_a_node_that_connects(shop, urls):
+    shop.execute(";".join(statements("postgresql", None)))
+    shop.execute(TO_EVERY_TABLE.format("web"))
+    node, warnings = shop.connect(), []
+    node.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    with ThreadPoolExecutor(1) as thread:
+        with node.transaction():
+            node.execute(f"SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
+            migration = thread.submit(shop.connect().execute, ";".join(statements("postgresql", lambda _: ["serial"])))
+            waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
+            eventually(lambda: shop.execute(waiting).fetchall(), within_s=30, what="a migration that waits")
+            node.execute(REVOKE_TRIGGERS)
+        migration.result()
+    assert (warnings, with_trigger_right(shop)) == ([], [])
 
 
 async def lent_rights(shop, *expected):
