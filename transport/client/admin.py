@@ -205,9 +205,9 @@ class AdminClient:
         """Cancel a command. If ``definite`` in the answer is false, an attempt may be running, and the command is
         cancelled only if that attempt turns out not to have been applied.
 
-        Raises :class:`NotFound`, :class:`WrongState` (it has ended, or is in doubt), :class:`NoLeader` or
-        :class:`NoEndpoint` (nothing was done), :class:`OutcomeUnknown`. A command that could run again keeps the
-        request despite :class:`WrongState`.
+        Raises :class:`NotFound`, :class:`WrongState` (it has ended, or is in doubt), :class:`Busy` (try again; for
+        example, the command has no log index yet), :class:`NoLeader` or :class:`NoEndpoint` (nothing was done),
+        :class:`OutcomeUnknown`. A command that could run again keeps the request despite :class:`WrongState`.
         """
         return await self._decide(CancelCommand(id_text(operation_id), note), timeout_s)
 
