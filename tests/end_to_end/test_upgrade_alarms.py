@@ -1,6 +1,7 @@
 """A rolling upgrade from the last release, under load and as docs/upgrade.md has it, raises no alarm."""
 
 import asyncio
+import json
 import os
 import re
 import sqlite3
@@ -90,12 +91,45 @@ async def upgrade(cluster, new, old_cli, *, has_source):
         await asyncio.to_thread(tool, *node_command(), *init_source(cluster))
         await healthy_with_leader("n3")
     assert f"from {RELEASE.level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
+    (cluster.folder / "upgraded").touch()
     await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
     await healthy_with_leader("n3")
     await eventually_async(nothing_left_to_do, within_s=60, what="the end of the upgrade", interval_s=0.5)
     await restart("n3")
     await digests_agree(cluster)
     await healthy_with_leader("n3")
+
+
+def acknowledged(folder):
+    return [name for path in folder.glob("*.acknowledged") for name in path.read_text().split()]
+
+
+def letters_of(cluster, node):
+    with closing(sqlite3.connect(f"file:{cluster.folder / node}.letters?mode=ro", uri=True, timeout=60)) as database:
+        return database.execute("SELECT rowid, name, ends, reminders, at FROM letters ORDER BY rowid").fetchall()
+
+
+async def stores_end_alike(cluster):
+    """Every file has each acknowledged letter with one ending. Those of level 7 also have a time and a timer."""
+
+    def has_settled():
+        rows, *others = (letters_of(cluster, node) for node in cluster.nodes)
+        is_complete = all(ends and (reminders or not at) for _, _, ends, reminders, at in rows)
+        return is_complete and others == [rows, rows] and rows
+
+    async def is_compared():
+        status = json.loads(await command(cluster, "machine status -o json"))
+        assert not any(status["findings"].values())
+        return status["comparison"] and status["comparison"]["confirmed"]
+
+    (cluster.folder / "quiet").touch()
+    names = acknowledged(cluster.folder)
+    rows = await eventually_async(has_settled, within_s=120, what="equal and complete rows", interval_s=0.5)
+    assert set(names) <= {row[1] for row in rows}
+    kinds = {(name.startswith("new-"), ends, reminders, bool(at)) for _, name, ends, reminders, at in rows}
+    assert kinds == {(False, 1, 0, False), (True, 1, 1, True)}
+    await eventually_async(is_compared, within_s=120, what="the cluster's own comparison", interval_s=0.5)
+    await command(cluster, "check health --strict")
 
 
 def init_source(cluster):
@@ -105,7 +139,7 @@ def init_source(cluster):
 @pytest.mark.parametrize("kind", DEFINITIONS)
 async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind):
     """A server takes rows from a source. An embedding program has a machine in memory, a store that gets endings, or
-    an outbox and a source.
+    an outbox and a source. The store has a timer, which it uses with the new rules for SQL once the level has risen.
     """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
     old_cli, has_source = (*released, *node_command()), kind in ("server", "outbox")
@@ -124,7 +158,9 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released
         await upgrade(cluster, new, old_cli, has_source=has_source)
         stopping.set()
 
-    names += [name for path in cluster.folder.glob("*.acknowledged") for name in path.read_text().split()]
+    if kind == "store":
+        await stores_end_alike(cluster)
+    names += acknowledged(cluster.folder)
     assert len(names) > 100
     if has_source:
         counts = Counter(executed(cluster.folder))

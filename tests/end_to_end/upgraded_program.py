@@ -1,6 +1,7 @@
 """An embedding program that keeps its own cluster busy until SIGTERM. It runs on 0.6.0 too.
 
 Its arguments are ``machine``, ``store`` or ``outbox`` and, last, the node's file. It lists what was acknowledged.
+A store uses what needs feature level 7 once the file ``upgraded`` exists. No program proposes once ``quiet`` exists.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ import sys
 import uuid
 from collections import Counter
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -62,8 +64,13 @@ class Sent(msgspec.Struct, tag=True):
     ending: fencepost.Ending[str, None]
 
 
+class Remind(msgspec.Struct, tag=True):
+    name: str
+
+
 letters = fencepost.Outbox()
 letters.handlers("post", guarantee="keyed")
+remind = letters.timer(Remind) if hasattr(letters, "timer") else None  # 0.6.0 has no timers.
 
 
 @letters.effect(resource="post", on_end=Sent)
@@ -71,10 +78,18 @@ async def send(context: fencepost.EffectContext, name: str) -> None:
     pass
 
 
-def store(database: sqlite3.Connection, context: fencepost.ApplyContext, command: str | Sent) -> int:
+def store(database: sqlite3.Connection, context: fencepost.ApplyContext, command: str | Sent | Remind) -> int:
     if isinstance(command, Sent):
         return database.execute("UPDATE letters SET ends = ends + 1 WHERE id = ?", [command.ending.command_id]).rowcount
-    return database.execute("INSERT INTO letters VALUES (?, 0)", [send.enqueue(context, command)]).rowcount
+    if isinstance(command, Remind):
+        return database.execute("UPDATE letters SET reminders = reminders + 1 WHERE name = ?", [command.name]).rowcount
+    values = [send.enqueue(context, command), command]
+    if not command.startswith("new-"):
+        return database.execute("INSERT INTO letters VALUES (?, ?, 0, 0, NULL)", values).rowcount
+    remind.enqueue(context, Remind(command), not_before=timedelta(seconds=1))
+    upsert = "INSERT INTO letters SELECT ?1, ?2, 0, 0, datetime('now') WHERE ?2 REGEXP '^new-' ON CONFLICT DO NOTHING"
+    row = database.execute(upsert, values).lastrowid
+    return database.execute("SELECT count(*) FROM letters WHERE rowid = ? AND name = ?", [row, command]).fetchone()[0]
 
 
 def make_node(kind, tally):
@@ -82,7 +97,7 @@ def make_node(kind, tally):
         return fencepost.Node(CONFIGURATION, outbox=outbox)
     if kind == "machine":
         return fencepost.Node(CONFIGURATION, tally)
-    schema = "CREATE TABLE letters (id TEXT PRIMARY KEY, ends INTEGER NOT NULL)"
+    schema = "CREATE TABLE letters (id TEXT PRIMARY KEY, name TEXT UNIQUE, ends INT, reminders INT, at TEXT)"
     machine = fencepost.SqliteMachine(CONFIGURATION.with_suffix(".letters"), schema=schema, apply=store)
     return fencepost.Node(CONFIGURATION, machine, outbox=letters)
 
@@ -106,7 +121,9 @@ async def main(kind):
                 earlier = ACKNOWLEDGED.read_text().split()
                 assert await node.read(lambda: all(tally.counts[name] == 1 for name in earlier), timeout_s=120)
             while not stopping.is_set():
-                names = [uuid.uuid4().hex for _ in range(4)]
+                prefix = "new-" if CONFIGURATION.with_name("upgraded").exists() else ""
+                count = 0 if CONFIGURATION.with_name("quiet").exists() else 4
+                names = [prefix + uuid.uuid4().hex for _ in range(count)]
                 await asyncio.gather(*map(submit if kind == "outbox" else partial(propose, node), names))
                 print(*names, file=acknowledged)
                 with suppress(TimeoutError):
