@@ -9,6 +9,8 @@ import pytest
 from fencepost.jepsen.rigs.judge import failovers, judge, operator
 from fencepost.jepsen.rigs.judge.rules import Evidence, Order, Row, Tables, Violation, Work
 
+pytestmark = pytest.mark.slow  # The judge imports SQLAlchemy.
+
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
