@@ -176,12 +176,19 @@ class ProposalApplier(Generic[C, R]):
             )
         return data
 
+    def decode(self, command: bytes) -> C:
+        """Decode a proposal that has been checked. That may have happened with fewer calls on the stack."""
+        try:
+            return self._decode(command)
+        except RecursionError:
+            return decode_on_new_stack(self._decode, command)
+
     def demands_of(self, proposals: list[bytes]) -> Sequence[Demand]:
         """What each of these checked proposals is expected to enqueue. A repeat enqueues nothing."""
         demands: list[Demand] = []
         for each in map(decode_envelope, proposals) if self.feeds else ():
             is_new = each is not None and self.ids.find(each.operation_id) is None
-            demands.append(self.feeds.get(type(self.commands.decode(each.command)), {}) if each and is_new else {})
+            demands.append(self.feeds.get(type(self.decode(each.command)), {}) if each and is_new else {})
         return demands
 
     def apply(self, entry: Entry, recalled: Executed | None = None) -> bytes:
@@ -337,10 +344,7 @@ class ProposalApplier(Generic[C, R]):
     def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
         is_clean = True
         try:
-            try:
-                command = self._decode(envelope.command)
-            except RecursionError:  # The leader has decoded it, but with fewer calls on its stack.
-                command = decode_on_new_stack(self._decode, envelope.command)
+            command = self.decode(envelope.command)
             may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
             if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS

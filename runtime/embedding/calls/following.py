@@ -59,7 +59,7 @@ def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | No
         raise _compacted(f"entry {entry.index} was compacted into a snapshot, which no longer tells if it took effect")
     if not applied:
         return None
-    command = machine.commands.decode(envelope.command)
+    command = machine.decode(envelope.command)
     return LogEntry(entry.index, entry.term, entry.time_ns, envelope.operation_id, command)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,6 +17,8 @@ from fencepost.runtime.embedding.codec import codecs_of
 from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
 from fencepost.testing import check_state_machine
 
+from .disk.support import simulated
+from .enqueuing.support import Pay, Shop
 from .upgrades import Journal
 
 
@@ -61,6 +64,27 @@ def test_the_deepest_value_that_a_leader_accepts_is_applied_on_a_deeper_stack(ma
         except CommandInvalid:
             refused = depth
     assert applied(machine, nested(accepted), frames=30).status == Status.APPLIED
+
+
+@simulated
+async def test_the_deepest_value_that_a_leader_proposes_is_admitted_and_reaches_subscribers():
+    async def first_entry(start, frames):
+        if frames:
+            return await first_entry(start, frames - 1)
+        async with aclosing(node.entries(start)) as entries:
+            return await anext(entries)
+
+    shop, index = Shop(), 0
+    async with shop.running(1) as cluster:
+        node = cluster.nodes["n1"]
+        await node.propose(Pay("ann"))  # From now on, the leader asks of each proposal which resources it feeds.
+        values = [[]]
+        for _ in range(sys.getrecursionlimit()):
+            values.append([values[-1]])
+        while not index:
+            with suppress(CommandInvalid, RecursionError):
+                index = (await node.propose(Pay(values.pop(), times=0))).index
+        assert (await first_entry(index, 30)).index == index
 
 
 def test_a_rejection_needs_no_message(machine):
