@@ -147,7 +147,7 @@ class DiskState(Generic[C, R]):
         self.position, whole = head.disk[:2]
         bookmark = self.bookmark_of(head)
         has_copy = self.inbox is not None and self.inbox.holds(bookmark)
-        may_be_received = has_copy or (whole and self.inbox is None and self.applier.program.compares)
+        may_be_received = has_copy or (whole and self.inbox is None)
         # The snapshot may stand for verdicts against these files, which this node will now never read.
         is_wrong |= may_be_received and self.stored == self.position and self.applier.program.votes
         if self.stored.index >= self.position.index and not is_wrong:

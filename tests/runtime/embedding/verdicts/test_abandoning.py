@@ -182,6 +182,27 @@ async def test_another_machine_on_disk_is_rebuilt_by_opening_it_again():
 
 
 @simulated
+async def test_another_machine_on_disk_that_has_succeeded_alone_takes_the_state_of_a_snapshot():
+    async with accounts(3, on_error="abandon") as cluster:
+        await cluster.transfer_leadership("n1")
+        await (node := cluster.nodes["n1"]).propose(3)
+        await pass_time(1)
+        for name in ("n1", "n2"):
+            cluster.machines[name].apply = lambda context, cents: cents // 0
+        # As if n3 went down after it has applied the entry, and before it learns the verdict.
+        cluster.nodes["n3"]._started.server.court.witness.give_way = lambda *difference, **options: None
+        await abandoned(node, 100)
+        await cluster.stop("n3", hand_over=False)
+        assert cluster.files["n3"].written[0] == 103
+        for _ in range(3):
+            async with node.lead("other entries"):
+                pass
+        await node.snapshot()
+        await cluster.start("n3")
+        assert await cluster.nodes["n3"].read(int) == 3
+
+
+@simulated
 async def test_a_machine_in_memory_rejects_and_subscribers_never_see_that():
     async with Fleet(Careless) as fleet:
         for name in (None, "x", "x"):
