@@ -12,6 +12,8 @@ from ....raft.node.observers import LoopObserver
 
 LAG_TIMEOUTS = 5
 """A machine lags once a committed entry has waited for it for this many election timeouts."""
+LAGS = "its state machine is over"
+"""How the reason begins. Nothing else in a member's report tells a lag from a missing state."""
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -40,6 +42,6 @@ class LagWatch(LoopObserver):
             advice = "unless it is migrating or catching up, check its apply and its disk"
             if (staging := applier.staging) and staging.staged_index > applier.last_applied and not staging.busy:
                 advice = "it waits for the other nodes' outcomes, so check them and the network"
-            reason = f"its state machine is over {self._limit_ns / SECOND:g} s behind the log; {advice}"
+            reason = f"{LAGS} {self._limit_ns / SECOND:g} s behind the log; {advice}"
             applier.condition = Condition(Phase.LAGGING, reason)
             _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=reason)

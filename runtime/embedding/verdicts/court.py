@@ -16,7 +16,7 @@ from ....raft.node.apply.staging import Phase
 from ....raft.ports import Randomness
 from ...ports import PeerNetwork
 from ..hosts.interface import Site
-from ..hosts.lag import LagWatch
+from ..hosts.lag import LAGS, LagWatch
 from ..hosts.staging import Staging
 from .docket import Docket
 from .gate import ProgramGate
@@ -71,7 +71,8 @@ class Court:
         loop = self._site.loop
         if loop.raft.role is not Role.LEADER or loop.applier.condition.phase is not Phase.MISSING:
             return None
-        voters, absent, stalled = self.members.voters(), self.members.disconnected(), self.stalls.reports()
+        voters, absent = self.members.voters(), self.members.disconnected()
+        stalled = [node for node, report in self.stalls.reports().items() if not report.reason.startswith(LAGS)]
         present = [node for node in voters if node not in absent]
         ballots = {node: each for node, each in sorted(self.judge.ballots().items()) if node in present}
         if any(node not in stalled for node in present) or any(each.able for each in ballots.values()):

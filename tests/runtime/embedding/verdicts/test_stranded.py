@@ -6,9 +6,10 @@ import pytest
 
 from fencepost import ApplyContext
 from fencepost.api.machine import KeepState
+from fencepost.base.errors import StorageCorrupt
 from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
 
-from ..disk.support import pass_time, simulated
+from ..disk.support import accounts, deposit, pass_time, simulated
 from .support import Stores, add, corrected, faulty
 
 pytestmark = pytest.mark.slow
@@ -78,3 +79,17 @@ async def test_files_that_were_all_edited_by_hand_need_no_backup():
             path.unlink()
         await fleet.start()
         assert await fleet.stocks() == {"tea": 7}
+
+
+@simulated
+async def test_no_restore_is_advised_while_the_other_voters_only_lag():
+    async with accounts(3) as cluster:  # Such a machine sends no ballots.
+        await cluster.transfer_leadership("n1")
+        for name in ("n2", "n3"):
+            Stores.delay(cluster, name, 20)
+        await deposit(node := cluster.nodes["n1"], 3)
+        await pass_time(5)
+        node._started.server.staging.host.state.damage = StorageCorrupt("the file is damaged")
+        await pass_time(1)
+        assert node.status.role == "leader"
+        assert await remedies(cluster) == {"fencepost status"}
