@@ -50,6 +50,11 @@ RESULT_BYTES_MAX = 1 << 20
 """The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
 WARN_EVERY_NS = 60 * SECOND
 """The least cluster time between two warnings about dropped fields."""
+SAMPLE_EVERY_NS = SECOND // 100
+"""The least cluster time between two searches for dropped fields, while the program has all that the log admits.
+
+A search encodes the proposal again. It can then find only a field that the proposer's own type lacks.
+"""
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
 _SKIPPED = "listed in skip_entries"
@@ -94,6 +99,8 @@ class Orders(NamedTuple):
     """Whether an entry has enqueued nothing when the cluster first applied it."""
     is_copy: bool = False
     """Whether the state is a copy, which must not count beside its source."""
+    knows_fields: bool = False
+    """Whether this node's program has every field that the log admits."""
 
 
 class ProposalApplier(Generic[C, R]):
@@ -146,7 +153,7 @@ class ProposalApplier(Generic[C, R]):
         """Those of them that were skipped before the log could record that."""
         self._undone: list[int] = []
         """For a machine in memory, as ``Head.undone``."""
-        self._warn_at_ns = 0
+        self._warn_at_ns = self._sample_at_ns = 0
         self._has_fields = fields_of(commands) is not None
         self._tracked_from = 0
         """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
@@ -345,10 +352,8 @@ class ProposalApplier(Generic[C, R]):
         is_clean = True
         try:
             command = self.decode(envelope.command)
-            may_warn = self._has_fields and entry.time_ns >= self._warn_at_ns
-            if may_warn and (lost := dropped_fields(self.commands, envelope.command, command)):
-                self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
-                _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
+            if self._has_fields and (entry.time_ns >= self._sample_at_ns or not self.orders.knows_fields):
+                self._warn_of_dropped_fields(entry, envelope.command, command)
             is_clean = self.program.undoes
             if self._takes_context:
                 context = self._context(entry, self.version)
@@ -383,6 +388,12 @@ class ProposalApplier(Generic[C, R]):
             reason = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
             return Status.RESULT_LOST, b"", reason
         return APPLIED, data, names
+
+    def _warn_of_dropped_fields(self, entry: Entry, data: bytes, command: C) -> None:
+        self._sample_at_ns = entry.time_ns + SAMPLE_EVERY_NS
+        if entry.time_ns >= self._warn_at_ns and (lost := dropped_fields(self.commands, data, command)):
+            self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
+            _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""

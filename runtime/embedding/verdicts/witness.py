@@ -42,6 +42,7 @@ class Witness(LoopObserver):
         self._loop, self._staging, self._docket, self._repair = loop, staging, docket, repair
         self._send, self._judge = send, judge
         self._program = staging.applier.program
+        self._features = frozenset(self._program.features.known)
         self._premature = repair.premature(staging.applier.skip_entries)
         self._known: deque[Outcomes | Settled] = deque()
         """The cluster's outcomes from the staged index on, in order. A record is unpacked when it is needed."""
@@ -92,6 +93,7 @@ class Witness(LoopObserver):
             scans=docket.scans,
             is_silent=partial(_is_silent, (*self._known_up_to(index + PIECE_ENTRIES), *self._hints)),
             is_copy=votes and bool(self._source()),  # Without votes, no scan would ever confirm the copy.
+            knows_fields=bool(admitted and admitted.features and self._features.issuperset(admitted.features)),
         )
         if is_usual:
             self._usual = admitted, orders

@@ -14,6 +14,7 @@ from fencepost import CommandInvalid, FencepostError, Node
 from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.backlog import PIECE_ENTRIES
+from fencepost.runtime.embedding.applying.applier import SAMPLE_EVERY_NS
 from fencepost.runtime.embedding.applying.envelope import Envelope, Retention, Status, encode_envelope
 from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
 from fencepost.runtime.embedding.fields import Fields
@@ -284,13 +285,29 @@ def test_a_node_that_was_rolled_back_warns_of_the_field_that_its_replay_drops():
     async def run():
         machines = iter([WithFees(), Counters()])
         async with Cluster(1, machine=lambda: next(machines)) as cluster:
-            assert (await cluster.nodes["n1"].propose(AddWithFee("a", 100, fee=10))).result == 91
+            node = cluster.nodes["n1"]
+            await asyncio.gather(node.propose(Add("a", 0)), node.propose(AddWithFee("a", 100, fee=10)))
+            assert cluster.machines["n1"].values == {"a": 91}
             with capture_logs() as logs:
                 await cluster.restart()
                 await cluster.nodes["n1"].read(lambda: None)
             return dropped(logs), cluster.machines["n1"].values
 
     assert simulate(run()) == ([["fee"]], {"a": 100})
+
+
+def test_a_node_that_has_every_admitted_field_looks_for_dropped_ones_only_in_samples():
+    async def run():
+        async with Cluster(1, machine=Counters) as cluster:
+            node = cluster.nodes["n1"]
+            with capture_logs() as logs:
+                await asyncio.gather(node.propose(Add("a", 1)), node.propose(AddWithFee("a", 1)))
+                assert dropped(logs) == []
+                await asyncio.sleep(SAMPLE_EVERY_NS / 1e9)
+                await node.propose(AddWithFee("a", 1))
+            return dropped(logs)
+
+    assert simulate(run()) == [["fee"]]
 
 
 def test_a_leader_of_an_older_release_gets_the_plain_entry(monkeypatch):
