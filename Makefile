@@ -149,14 +149,14 @@ $(PY):
 	@$(PYTHON) -m venv $(VENV)
 
 # Each target installs only what it needs. Python compiles a module when it is first imported, which spares the many
-# that never are.
+# that never are. The tests import nearly all of our own source, so that is compiled while pip works.
 $(VENV)/runtime.stamp: pyproject.toml | $(PY)
 	@$(PIP) install --no-compile --editable .
 	@touch $@
 
 $(VENV)/test.stamp: pyproject.toml | $(PY)
 	@echo 'adding the test tools to $(VENV)'
-	@$(PIP) install --no-compile --editable '.[test]'
+	@$(PY) -m compileall -q src/fencepost/*/ & $(PIP) install --no-compile --editable '.[test]' && wait
 	@touch $@ $(VENV)/runtime.stamp
 
 $(VENV)/dev.stamp: pyproject.toml | $(PY)

@@ -13,6 +13,8 @@ from fencepost.raft.node.apply import cluster
 from ..raft.node.snapshots_helpers import SMALL
 from ..world import FakeConnection, World
 
+pytestmark = pytest.mark.slow
+
 
 class Caller:
     def __init__(self, world, node, *roles, token=""):

@@ -22,6 +22,8 @@ from ..raft.node.snapshots_helpers import SMALL, work
 from ..world import World
 from .members_helpers import add
 
+pytestmark = pytest.mark.slow
+
 NEXT_LEVEL = SUPPORTED_LEVEL + 1
 LATER = f"feature level {NEXT_LEVEL}, which needs fencepost 9.9"
 

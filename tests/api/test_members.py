@@ -17,6 +17,8 @@ from ..raft.node.snapshots_helpers import SMALL, Network, work
 from ..world import ELECTION_S, World
 from .members_helpers import add
 
+pytestmark = pytest.mark.slow
+
 
 def voters(world: World) -> set[tuple[str, ...]]:
     return {node.raft.configuration.voters for node in world.up()}

@@ -11,6 +11,8 @@ from fencepost.outbox.requests import Wait
 
 from ..world import ONE, ResourceSpec, SimNode, World
 
+pytestmark = pytest.mark.slow
+
 
 def test_command_with_unknown_effect_waits_and_says_why() -> None:
     with World(seed=19, voters=ONE) as world:

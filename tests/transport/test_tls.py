@@ -28,6 +28,8 @@ from .samples import local_node
 from .tls_helpers import TlsNode, greet
 from .world import DEADLINE_S, Lines, unused_address
 
+pytestmark = pytest.mark.slow
+
 DAY_S = 86_400
 
 

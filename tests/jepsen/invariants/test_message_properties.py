@@ -29,6 +29,8 @@ from fencepost.raft.core.options import Options
 
 from .scene import SECOND, Scene, scene
 
+pytestmark = pytest.mark.slow
+
 # -- messages -------------------------------------------------------------------------------------------
 
 
@@ -48,7 +50,6 @@ def says_too_much(it: Scene, what: str) -> Message:
     return messages[what]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "says"),
     [

@@ -21,6 +21,8 @@ from fencepost.raft.core.events import Actions, Tick
 
 from .scene import SECOND, persist, scene
 
+pytestmark = pytest.mark.slow
+
 
 def test_core_invariant_failure_is_reported() -> None:
     with scene() as it:

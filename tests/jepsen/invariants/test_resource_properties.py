@@ -25,6 +25,8 @@ from fencepost.outbox.state.command_state import CommandState
 
 from .scene import Scene, scene
 
+pytestmark = pytest.mark.slow
+
 HIGHER = FencingToken(1, 9)
 LOWER = FencingToken(1, 0)
 AGAIN = AttemptOutcome(AttemptStatus.SUCCEEDED, b'{"rows":1}', "", True)
@@ -124,7 +126,6 @@ def test_effect_of_compacted_command_is_checked_against_state() -> None:
                 it.tell(EffectCommitted, attempted(it.call(), **parts))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("resource", "state", "effects", "error", "says"),
     [

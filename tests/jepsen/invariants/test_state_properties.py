@@ -27,6 +27,8 @@ from fencepost.raft.core.options import Options
 
 from .scene import SECOND, Scene, persist, scene
 
+pytestmark = pytest.mark.slow
+
 # -- members --------------------------------------------------------------------------------------------
 
 
@@ -76,7 +78,6 @@ def test_configuration_in_force_is_the_newest_in_the_log() -> None:
 JOINT = Configuration(("n1", "n2", "n4"), outgoing=("n1", "n2", "n3"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "says"),
     [

@@ -21,6 +21,8 @@ from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, I
 
 from .scene import MILLISECOND, SECOND, Scene, persist, scene
 
+pytestmark = pytest.mark.slow
+
 
 class CheckEveryStep(Observer):
     """Checks the invariants after every step, including the routine steps that the property checker skips."""
@@ -43,7 +45,6 @@ def test_steps_of_an_idle_cluster_skip_the_full_property_check() -> None:
         assert it.properties.steps_fully_checked == looked
 
 
-@pytest.mark.slow
 def test_cached_core_summary_stays_current() -> None:
     """Under load and faults, the cached summary of each core equals a fresh one."""
     with scene() as it:

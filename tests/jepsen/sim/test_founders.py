@@ -15,6 +15,8 @@ from fencepost.transport.wire.history import RIVAL_SILENCE_NS
 
 from .observers import SECOND
 
+pytestmark = pytest.mark.slow
+
 LONG = 6 * SECOND
 
 
@@ -106,7 +108,6 @@ def test_nodes_that_each_ran_alone_fail_their_health_once_they_are_peers():
         assert [causes(each).get("history-conflict") for each in world.up()] == [Severity.DEGRADED] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 def test_two_established_clusters_both_fail_their_health_until_one_is_stopped(restarted):
     with older_cluster() as world:

@@ -12,6 +12,8 @@ from fencepost.storage.backup.forced_recovery import force_recovery, recovered_c
 
 from .observers import SECOND, running_world
 
+pytestmark = pytest.mark.slow
+
 LONG = 6 * SECOND
 
 
@@ -260,7 +262,6 @@ def test_removed_nodes_found_no_cluster_on_empty_directories():
         assert (excluded(world), [node.name for node in world.up() if node.leads]) == (["n1", "n2"], ["n3"])
 
 
-@pytest.mark.slow
 def test_directory_that_returns_to_a_second_founding_is_not_called_wiped():
     with running_world() as world:
         world.run_for(LONG)

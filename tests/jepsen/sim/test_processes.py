@@ -17,6 +17,8 @@ from fencepost.raft.core.invariants import Summary
 
 from .observers import MILLISECOND, SECOND, running_world
 
+pytestmark = pytest.mark.slow
+
 
 def follower_of(world: World) -> str:
     leader = world.elect().name
@@ -76,7 +78,6 @@ def test_unsynced_write_survives_kill_but_not_power_cut(power: bool, cut_at: int
         assert_converged(world)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True])
 def test_node_recovers_from_crash_at_each_step_of_a_write(power: bool) -> None:
     for nth in range(1, 8):
@@ -140,7 +141,6 @@ def test_node_exits_on_failed_sync_and_recovers() -> None:
         assert_converged(world)
 
 
-@pytest.mark.slow
 def test_node_exits_on_full_disk_and_restarts_with_space() -> None:
     with running_world() as world:
         name = follower_of(world)

@@ -21,6 +21,8 @@ from ...cli.running import run
 from .disk.support import accounts, pass_time, simulated
 from .support import Add, Counters, counting
 
+pytestmark = pytest.mark.slow
+
 FEW = ProposalRetention(ids=3)
 
 
@@ -78,7 +80,6 @@ async def test_own_retry_is_applied_if_the_first_try_was_lost_and_only_older_ids
         assert ((await call).result, (await call).replayed) == (1, False)
 
 
-@pytest.mark.slow
 @simulated
 async def test_own_retry_is_applied_if_the_ids_of_an_idle_cluster_expire_meanwhile():
     async with accounts(3, retention=ProposalRetention(seconds=3)) as cluster:
@@ -98,7 +99,6 @@ async def test_own_retry_is_applied_if_the_ids_of_an_idle_cluster_expire_meanwhi
         assert [await node.read(int) for node in cluster.nodes.values()] == [111] * 3
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_machine_on_disk_refuses_a_retry_whose_id_is_forgotten_also_in_a_replay():
     async with accounts(3, retention=FEW) as cluster:
@@ -152,7 +152,6 @@ def findings(node):
     return [(each.name, each.cause, each.severity) for each in node._started.server.health.findings()]
 
 
-@pytest.mark.slow
 @simulated
 async def test_leader_reports_a_followers_short_window_until_it_has_grown():
     async with Cluster(3, machine=Counters, retention=FEW) as cluster:
@@ -200,7 +199,6 @@ async def test_an_endless_timeout_counts_as_the_limit():
         assert node._started.server.id_window.shortfall().endswith("a timeout of 1h")
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_rolling_restart_with_more_ids_ends_the_finding_under_the_same_load():
     async with Cluster(3, machine=Counters, election_timeout_s=1, retention=FEW) as cluster:
@@ -214,7 +212,6 @@ async def test_a_rolling_restart_with_more_ids_ends_the_finding_under_the_same_l
                 await cluster.restart(name)
 
 
-@pytest.mark.slow
 async def test_only_the_strict_check_fails(tmp_path):
     async with counting(tmp_path, retention=FEW) as cluster:
         await fill(cluster.nodes[await cluster.leader()], timeout_s=60)

@@ -14,6 +14,8 @@ import pytest
 from fencepost import ConfigurationError
 from fencepost.testing import StateMachineFaulty, check_state_machine
 
+pytestmark = pytest.mark.slow
+
 NAMES = ["ann", "bob", "cy", "dee", "eve", "flo", "-bob", "gus", "-ann", "hal"]
 
 

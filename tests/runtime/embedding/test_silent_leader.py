@@ -11,6 +11,8 @@ from fencepost.testing import Cluster, simulate
 from .disk.support import pass_time
 from .support import Add, Counters
 
+pytestmark = pytest.mark.slow
+
 
 def now():
     return asyncio.get_running_loop().time()

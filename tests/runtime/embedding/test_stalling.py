@@ -16,6 +16,8 @@ from ...waiting import eventually_async
 from .disk.support import pass_time, simulated
 from .upgrades import V1, V2, Fleet, Journal
 
+pytestmark = pytest.mark.slow
+
 
 class Add(msgspec.Struct, tag=True):
     pass

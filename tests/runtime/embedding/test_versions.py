@@ -15,6 +15,8 @@ from fencepost.runtime.embedding.applying.program import MACHINE_VERSION_MAX
 from .disk.support import pass_time, simulated
 from .upgrades import V1, V2, V3, Fleet
 
+pytestmark = pytest.mark.slow
+
 
 def no_machine() -> None:
     return None

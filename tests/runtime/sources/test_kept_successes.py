@@ -14,6 +14,8 @@ from fencepost.runtime.sources.restoration import Restoration
 
 from .reporting import Shop
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def shop(request):
@@ -72,7 +74,6 @@ def test_failed_follow_up_fails_again_unless_it_was_redriven(shop, in_backup):
     assert len(shop.node("n1").machine.failed_follow_ups["db"]) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(1, 15))
 def test_next_leader_goes_on_wherever_the_restoration_was_interrupted(shop, monkeypatch, steps):
     async def commit_until_the_crash(self, *entries):
@@ -100,7 +101,6 @@ def test_next_leader_goes_on_wherever_the_restoration_was_interrupted(shop, monk
     assert sorted(shop.states("credit")) == ["failed", *["succeeded"] * 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shop", [{"retention": Retention(SECOND)}], indirect=True)
 def test_success_that_is_forgotten_during_the_restoration_gets_no_second_follow_up(shop, monkeypatch):
     async def take_for_ever(self, *_):

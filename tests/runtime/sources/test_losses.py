@@ -21,6 +21,8 @@ from fencepost.runtime.sources.restoration import Restoration
 
 from .recovering import causes, lose, sql, state, working_shop
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def shop(request):
@@ -239,7 +241,6 @@ def test_redo_names_a_command_that_waits_behind_a_scheduled_one(shop):
     assert (shop.executions()["grant"], shop.losses(accepted=True)) == (1, [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("target", ["mail", "cards"])
 @pytest.mark.parametrize("cancels_second", [False, True])
@@ -336,7 +337,6 @@ def test_resource_that_returns_before_the_source_starts_no_command_of_a_lost_row
     assert (shop.losses(), state(shop, "gone")) == ([("row", "gone")], "committed")
 
 
-@pytest.mark.slow
 def test_effects_that_were_lost_without_an_error_are_found_below_many_newer_ones(shop):
     saved = shop.resources["db"].backup()
     shop.database.batch_rows, names = 1000, [f"lost-{number:03}" for number in range(300)]
@@ -394,7 +394,6 @@ def test_effect_that_was_lost_while_no_sample_was_answered_is_found(shop, monkey
     assert shop.losses() == [("effect", "lost")]
 
 
-@pytest.mark.slow
 def test_check_that_times_out_is_reported_while_it_holds_up_a_command(shop, monkeypatch):
     async def time_out(client, *_):
         until_ns = shop.now_ns + 2 * SECOND

@@ -16,6 +16,8 @@ from fencepost.runtime.sources.handler_rows import REDONE
 
 from .recovering import lose, sql, state, working_shop
 
+pytestmark = pytest.mark.slow
+
 DERIVED = derived_id("parent")
 
 

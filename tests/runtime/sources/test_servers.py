@@ -13,6 +13,8 @@ from fencepost.runtime.sources.address_watch import ASK_S
 
 from .recovering import causes, state, working_shop
 
+pytestmark = pytest.mark.slow
+
 
 class Servers:
     """Names the server that the ledger of ``db`` reaches, and the one behind the source's address."""

@@ -13,6 +13,8 @@ from fencepost.outbox.state.state import OutboxState
 from fencepost.runtime.sources.table import Skipped
 from fencepost.runtime.sources.window import LOOKAHEAD_NS, Admitted, Window
 
+pytestmark = pytest.mark.slow
+
 NOW = 10**18
 NEXT_WEEK = NOW + 7 * 86_400 * SECOND
 
@@ -67,7 +69,6 @@ def test_resource_resumes_although_most_of_its_unfinished_commands_are_stuck(clu
     assert cluster.resume()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "times", [{}, {"deadline_ns": NEXT_WEEK}, {"not_before_ns": NOW}], ids=["untimed", "deadline", "due"]
 )

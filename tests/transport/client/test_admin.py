@@ -18,6 +18,8 @@ from fencepost.api.status import GetStatus
 
 from ...cli.nodes import Cluster
 
+pytestmark = pytest.mark.slow
+
 MINUTE = timedelta(minutes=1)
 
 
@@ -61,7 +63,6 @@ async def test_an_answer_has_a_typed_state_and_a_decoded_value(client, suffix):
     assert (accepted.state, accepted.value) == ("accepted", None)
 
 
-@pytest.mark.slow
 async def test_get_waits_until_the_command_ends(cluster, client, suffix):
     cluster.add("dispatched", f"waited-{suffix}")
     assert (await client.get(f"waited-{suffix}")).state is CommandState.DISPATCHED

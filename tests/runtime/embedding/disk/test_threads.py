@@ -11,8 +11,9 @@ from fencepost.base.units import SECOND
 from ....waiting import eventually_async
 from .support import accounts, deposit, pass_time, simulated
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @simulated
 async def test_a_slow_machine_refuses_proposals_and_keeps_its_leader():
     async with accounts(3) as cluster:
@@ -33,7 +34,6 @@ async def test_a_slow_machine_refuses_proposals_and_keeps_its_leader():
         assert (node.status.role, node.status.term) == ("leader", term)
 
 
-@pytest.mark.slow
 async def test_a_blocked_query_holds_up_neither_writes_nor_later_reads(tmp_path):
     began, gate = threading.Event(), threading.Event()
     async with accounts(1, folder=tmp_path) as cluster:
@@ -51,7 +51,6 @@ async def test_a_blocked_query_holds_up_neither_writes_nor_later_reads(tmp_path)
         assert first.index <= index < second.index
 
 
-@pytest.mark.slow
 async def test_a_batch_that_outlasts_its_node_is_not_committed(tmp_path):
     gate = threading.Event()
     async with accounts(1, folder=tmp_path) as cluster:
@@ -111,7 +110,6 @@ async def test_a_restart_waits_for_the_machine_that_outlasts_its_node():
         assert await cluster.nodes["n1"].read(int) == 2
 
 
-@pytest.mark.slow
 @simulated
 async def test_the_results_of_a_batch_are_dropped_if_a_snapshot_replaces_the_state_meanwhile():
     async with accounts(3) as cluster:

@@ -8,6 +8,8 @@ from fencepost import FencepostError, NoLeader
 
 from .support import accounts, deposit, pass_time, simulated
 
+pytestmark = pytest.mark.slow
+
 
 def snapshot_bytes(node):
     return sum(label.size_bytes for label in node._started.server.snapshot_store._files)
@@ -90,7 +92,6 @@ async def test_an_install_that_was_cut_off_is_repeated_at_the_next_start_without
         assert await cluster.nodes["n2"].read(int, consistency="stale") == 5
 
 
-@pytest.mark.slow
 @simulated
 async def test_the_log_is_compacted_while_the_state_cannot_be_copied_and_status_says_why():
     async with accounts(1, snapshot_entries=10) as cluster:

@@ -20,12 +20,13 @@ from ..disk.support import pass_time, simulated
 from ..upgrades import cli
 from .support import Cancel, Pay, Payout, Shop, both
 
+pytestmark = pytest.mark.slow
+
 
 def keep_in_queue(patch):
     patch.setattr(FollowUps, "enqueue", lambda self: None)
 
 
-@pytest.mark.slow
 @both
 @simulated
 async def test_a_follower_awaits_the_commands_and_a_repeat_names_the_same(on_disk):
@@ -63,7 +64,6 @@ async def test_commands_without_an_index_survive_a_restart(on_disk, snapshot, mo
         assert (len(await shop.endings()), shop.paid) == (2, ["a", "b"])
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_rejected_change_has_enqueued_nothing():
     async with (shop := Shop(on_disk=True)).running():
@@ -73,7 +73,6 @@ async def test_a_rejected_change_has_enqueued_nothing():
         assert (type(answers[1]), shop.paid) == (ProposalRejected, ["a", "c"])
 
 
-@pytest.mark.slow
 @simulated
 async def test_each_migration_enqueues_once():
     def step(db, context):
@@ -189,7 +188,6 @@ async def test_proposals_cannot_pile_up_commands_behind_a_scheduled_one():
         assert (await (await shop.command(Pay("eve", lane="l"))).result(), await shop.causes()) == ("paid eve", [])
 
 
-@pytest.mark.slow
 async def test_an_invalid_command_blocks_a_lane_of_a_configured_resource_until_it_is_discarded():
     config = """
     [resources.bank]
@@ -212,7 +210,6 @@ async def test_an_invalid_command_blocks_a_lane_of_a_configured_resource_until_i
         await behind.result()
 
 
-@pytest.mark.slow
 async def test_after_a_restore_a_waiting_cancellation_is_not_certain_and_default_ids_are_new(tmp_path, monkeypatch):
     async with (shop := Shop()).running(1) as cluster:
         keep_in_queue(monkeypatch)

@@ -29,6 +29,8 @@ from ....waiting import eventually_async
 from ..disk.support import simulated
 from .support import Cancel, Pay, Payout, Settled, Shop, both
 
+pytestmark = pytest.mark.slow
+
 
 async def waiting_ending(shop, attempts):
     pending = shop.state(await shop.cluster.leader()).pending
@@ -51,7 +53,6 @@ async def test_a_new_cluster_that_lacks_a_founder_raises_its_level_for_on_end_wi
     assert [each for each in logs if each["event"] == "resource_blocked"] == []
 
 
-@pytest.mark.slow
 async def test_a_cluster_that_needs_an_upgrade_for_on_end_warns():
     shop = Shop()
     cluster = Cluster(1, machine=shop.machine, outbox=shop.outbox, config="")
@@ -102,7 +103,6 @@ async def test_an_ending_whose_outcome_was_lost_is_not_applied_again(on_disk, sn
         assert (len(await shop.endings()), len(cluster.nodes["n1"]._machine.ids.endings)) == (3, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error", ["not now", "does not fit"])
 @simulated
 async def test_an_ending_that_the_machine_does_not_take_keeps_its_place_until_the_program_is_corrected(error):
@@ -165,7 +165,6 @@ async def test_a_resource_that_endings_have_filled_refuses_only_the_work_that_le
             await shop.client.submit(Command("c", "bank", "pay", "", {"to": "bob"}), timeout_s=1)
 
 
-@pytest.mark.slow
 def test_a_command_can_hold_an_ending_with_pydantic_models():
     import pydantic
 
