@@ -214,7 +214,8 @@ class Outbox(OutboxResources):
         Give a timer no ``id`` or ``lane``: one with an id that was used before does not fire, and one in a lane waits
         for those enqueued before it, even if they are due later.
         """
-        if not (name := name or getattr(command, "__name__", "")):
+        # A union's name is "Union" or missing, depending on the version of Python.
+        if not (name := name or (command.__name__ if isinstance(command, type) else "")):
             raise ConfigurationError(f"{command!r} has no name to give its timer", next_step="pass name=")
         effect: Effect[P, None] = Effect(TIMER_PREFIX + name, MACHINE, command, None)
         self._add(effect)

@@ -7,6 +7,7 @@ import json
 import shutil
 from contextlib import asynccontextmanager
 from datetime import timedelta
+from typing import Union
 
 import msgspec
 import pytest
@@ -188,8 +189,9 @@ async def test_a_timer_waits_for_feature_level_7(monkeypatch):
 
 
 async def test_a_timer_needs_a_machine_and_a_name():
-    with pytest.raises(ConfigurationError, match="has no name"):
-        Outbox().timer(Hold | Expire)
+    for union in (Hold | Expire, Union[Hold, Expire]):  # noqa: UP007 - before Python 3.14, these differ
+        with pytest.raises(ConfigurationError, match="has no name"):
+            Outbox().timer(union)
     with pytest.raises(ConfigurationError, match="has a timer, and this node has no state machine"):
         async with Cluster(1, outbox=Seats().outbox):
             pass
