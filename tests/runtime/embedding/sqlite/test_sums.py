@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import signal
 import sqlite3
 from contextlib import ExitStack, closing, suppress
 from itertools import count
@@ -148,12 +147,15 @@ def test_damage_is_remembered_although_an_operator_has_looked_at_the_file(path):
 
 
 def test_damage_is_remembered_if_its_repair_is_cut_short(path, monkeypatch):
+    def interrupt(*names):
+        raise KeyboardInterrupt
+
     with reopened(path) as machine:
         copy = copy_of(machine)
         flip(path, contents(path).index(b"row-30-") + 10)
         machine._mark_damaged()
         with monkeypatch.context() as patch:
-            patch.setattr(Path, "replace", lambda *names: signal.raise_signal(signal.SIGINT))
+            patch.setattr(Path, "replace", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 machine.restore([copy], 1, b"")
     with pytest.raises(StateDamaged), reopened(path):
