@@ -12,6 +12,8 @@ import pytest
 from .nodes import TOKEN, Cluster
 from .running import error_of, run, run_json, run_one_poll
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

@@ -21,8 +21,9 @@ from ..waiting import eventually
 from .nodes import LEDGER, THREE, Cluster
 from .running import run, run_json
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) -> None:
     to = ("--endpoints", fresh.endpoints)
     assert "health: bank ok, ledger ok, mail ok" in run("status", *to).stdout
@@ -188,7 +189,6 @@ def test_unknown_health_blames_a_version_only_if_it_is_old(cluster: Cluster, cha
     assert ledger.summary(Renderer()) == f"unknown: {why}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", [("check", "health"), ("resource", "list")])
 def test_health_comes_from_the_successor_of_a_leader_that_was_just_deposed(tmp_path: Path, words) -> None:
     with Cluster(tmp_path, THREE) as cluster:
@@ -221,7 +221,6 @@ def test_status_of_an_earlier_release_gives_the_same_findings(tmp_path: Path) ->
     assert findings_of(status) == sent
 
 
-@pytest.mark.slow
 def test_the_strict_check_sees_a_followers_refused_reload_and_then_that_it_is_down(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("FENCEPOST_OUTBOX_STALL_AFTER", "1s")
     with Cluster(tmp_path, THREE, definitions=LEDGER) as cluster:

@@ -20,6 +20,8 @@ from .directories import COMMITTED, START_NS, contents_of_entries, make_backup, 
 from .nodes import CLUSTER, Cluster
 from .running import error_of, run, run_json
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
@@ -124,7 +126,6 @@ def test_a_snapshot_without_commands_says_so(folder: Path) -> None:
     assert "it contains no commands" in run("snapshot", "inspect", "b.snapshot").stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "code", "exit_code"),
     [

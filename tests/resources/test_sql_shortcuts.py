@@ -13,6 +13,8 @@ from .adapters import make_adapter
 from .sql_databases import db, lite, pg
 from .subjects import attempt_of, token
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["db", "lite", "pg", "postgres", "postgres_server"]
 
 INSERT = "INSERT INTO t (v) VALUES (:v)"
@@ -73,7 +75,6 @@ def test_inserts_of_different_effects_keep_their_statements_and_order(lite):
     assert lite.sql("SELECT * FROM t ORDER BY rowid") == rows
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "statuses", "rows"),
     [
@@ -98,7 +99,6 @@ def test_one_irregular_attempt_is_noticed_in_a_batch_of_new_ones(db, change, sta
 COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT count(*) FROM t) WHERE n IS NULL; END"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "sql"),
     [

@@ -10,6 +10,8 @@ from fencepost.outbox.resource import Guarantee
 
 from ...world import ONE, ResourceSpec, World
 
+pytestmark = pytest.mark.slow
+
 QUICK = {"backoff_ns": SECOND // 20, "backoff_max_ns": SECOND // 5}
 
 
@@ -70,7 +72,6 @@ def test_unavailable_error_counts_as_a_commands_failure_if_other_commands_succee
         assert (leader.record("bad").state, leader.record("a").state) == ("dead", "succeeded")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "down"), [(ResourceUnavailable("full"), False), (ConnectionError(), False), (RuntimeError(), True)]
 )
@@ -85,7 +86,6 @@ def test_outage_does_not_count_against_the_retry_limit(error, down):
         assert [world.answer(request).state for request in requests] == ["succeeded"] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("running", [False, True])
 @pytest.mark.parametrize("error", [ConnectionError(), ResourceUnavailable("lost", outcome=Outcome.UNKNOWN)])
 @pytest.mark.parametrize(

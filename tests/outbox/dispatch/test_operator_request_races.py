@@ -21,6 +21,8 @@ from ...raft.node.gated_resource import QueryableResource
 from ...world import ONE, ResourceSpec, SimNode, World
 from .operator_requests_helpers import S, executed, failing, unanswered
 
+pytestmark = pytest.mark.slow
+
 DONE: dict[str, Any] = {"as": "done"}
 
 

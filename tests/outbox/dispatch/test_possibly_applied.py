@@ -12,6 +12,8 @@ from fencepost.runtime.ports import Settings
 from ...world import ONE, ResourceSpec, World
 from .operator_requests_helpers import executed, failing, unanswered
 
+pytestmark = pytest.mark.slow
+
 FAILED = {"as": "failed", "note": "checked"}
 
 

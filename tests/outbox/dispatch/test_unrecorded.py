@@ -16,6 +16,8 @@ from fencepost.storage.backup.forced_recovery import force_recovery, recovered_c
 
 from ...world import ResourceSpec, World
 
+pytestmark = pytest.mark.slow
+
 S = 1_000_000_000
 
 
@@ -64,7 +66,6 @@ def executed(world):
     return [name for _, name in world.specs[0].store.effects]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("guarantee", "horizon_s", "state", "sent"),
     [
@@ -96,7 +97,6 @@ def test_command_submitted_after_a_restore_is_not_put_in_doubt(level):
         world.until(lambda: world.nodes["n3"].record("new").state == "succeeded")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("queryable", "state"), [(True, "succeeded"), (False, "in-doubt")])
 def test_command_whose_execution_was_lost_in_a_restore_does_not_become_a_dead_letter_at_its_deadline(
     level, queryable, state
@@ -120,7 +120,6 @@ def test_restored_dead_letter_needs_confirmation_for_a_redrive(level):
         assert executed(world) == ["a"]
 
 
-@pytest.mark.slow
 def test_cancel_after_failover_promises_nothing_even_if_the_old_leaders_activation_is_no_longer_on_record(level):
     with World(ResourceSpec(), ResourceSpec("other")) as world:
         old = world.lead("n1")
@@ -150,7 +149,6 @@ def test_lagging_node_does_not_report_a_redriven_command_as_still_dead():
         assert world.done(leader, "a")[0].state == "succeeded"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
 def test_resubmitting_a_restored_dead_letter_is_answered_as_in_doubt(level, wait):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
@@ -163,7 +161,6 @@ def test_resubmitting_a_restored_dead_letter_is_answered_as_in_doubt(level, wait
         assert world.done(new, "a")[0].state == "succeeded"
 
 
-@pytest.mark.slow
 def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         old = world.lead("n1")
@@ -177,7 +174,6 @@ def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
         assert world.done(new, "a")[0].state == "dead"
 
 
-@pytest.mark.slow
 def test_command_waiting_for_a_retry_is_not_executed_if_it_is_cancelled_after_a_failover(level):
     def busy_at_first(attempt):
         if attempt.number == 1:

@@ -14,6 +14,8 @@ from fencepost.runtime.node_watch import REPORT_LIFE_NS
 
 from ...world import World
 
+pytestmark = pytest.mark.slow
+
 STALL_S = 8
 
 

@@ -10,7 +10,7 @@ from fencepost.raft.core.messages import ClockQuery, ClockReading
 
 from ...world import ResourceSpec, World
 
-pytestmark = [pytest.mark.scenario("S33")]
+pytestmark = [pytest.mark.scenario("S33"), pytest.mark.slow]
 
 DAY = 86_400 * SECOND
 wrong_clocks = pytest.mark.parametrize("skew", [40 * DAY, -40 * DAY])
@@ -55,7 +55,6 @@ def test_clock_jump_during_a_term_is_logged_and_ignored(skew):
         assert world.logged("clock_skew_ended")
 
 
-@pytest.mark.slow
 @wrong_clocks
 def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
     with World(skews={"n1": skew}) as world:
@@ -67,7 +66,6 @@ def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
         assert (error_s(leader), leader.loop.time_uncertainty_ns() // SECOND) == (0, 0)
 
 
-@pytest.mark.slow
 def test_cluster_time_jumps_forward_with_a_majority_of_clocks_but_only_slows_down_if_they_jump_back():
     with World() as world:
         leader = world.active_leader()

@@ -17,6 +17,8 @@ from fencepost.raft.node.runner import Completion
 from ...world import ELECTION_S, FakeConnection, SimNode, World
 from .snapshots_helpers import SMALL, Network, work
 
+pytestmark = pytest.mark.slow
+
 HEARTBEAT_S = SMALL.heartbeat_interval / 1e9
 
 
@@ -233,7 +235,6 @@ def _raise(*_: object, **__: object) -> object:
     raise Broken
 
 
-@pytest.mark.slow
 @pytest.mark.scenario("S41")
 @pytest.mark.parametrize("where", ["capture", "write", "taken", "read", "store", "prepare", "adopt", "observer"])
 def test_any_exception_in_snapshot_work_stops_the_node(where: str) -> None:

@@ -17,6 +17,8 @@ from fencepost.raft.core.options import Options
 
 from ...world import ELECTION_S, ResourceSpec, World
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.scenario("S07")
 def test_leader_with_hanging_disk_is_replaced_and_executes_nothing() -> None:
@@ -236,7 +238,6 @@ def _expiry(world: World, node: Any) -> None:
     node.loop.waiters.expire = _raise
 
 
-@pytest.mark.slow
 @pytest.mark.scenario("S41")
 @pytest.mark.parametrize(
     "plant",
@@ -355,7 +356,6 @@ def test_result_callback_that_raises_during_stop_does_not_block_other_answers() 
         assert world.connection.only(request).status == AnswerStatus.UNKNOWN
 
 
-@pytest.mark.slow
 def test_proposals_waiting_for_the_disk_are_bounded_in_bytes() -> None:
     """Proposals are buffered while disk writes are running. Proposals beyond the byte limit are refused as BUSY."""
     with World(ResourceSpec(), seed=13) as world:

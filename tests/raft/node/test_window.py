@@ -13,6 +13,8 @@ from fencepost.raft.node.apply import backlog as applying
 
 from ...world import OPTIONS, FakeConnection, SimNode, World
 
+pytestmark = pytest.mark.slow
+
 WINDOW = 8
 SMALL = dataclasses.replace(OPTIONS, window_entries=WINDOW, append_bytes_max=400)
 

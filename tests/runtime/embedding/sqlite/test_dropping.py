@@ -11,6 +11,8 @@ from fencepost import ProposalRejected
 
 from .support import CONTEXT, batch, column, opened, script
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = """CREATE TABLE a (k INTEGER PRIMARY KEY, next REFERENCES b ON DELETE {0});
 CREATE TABLE b (k INTEGER PRIMARY KEY, next REFERENCES C ON DELETE {0});
 CREATE TABLE c (k INTEGER PRIMARY KEY, next REFERENCES a ON DELETE {0});

@@ -14,6 +14,8 @@ from fencepost.base.errors import StorageFull
 
 from .support import CONTEXT, SCHEMA, add, batch, column, execute, opened, script, slices
 
+pytestmark = pytest.mark.slow
+
 TABLES = f"""{SCHEMA}
 CREATE TABLE notes (body); INSERT INTO notes VALUES ('hello world'), ('hello world');
 CREATE VIRTUAL TABLE search USING fts5(body, content='notes');

@@ -15,6 +15,8 @@ from fencepost.testing import Cluster
 from ....waiting import eventually_async
 from ..disk.support import pass_time, simulated
 
+pytestmark = pytest.mark.slow
+
 SIZE = 2_500_000
 
 
@@ -52,7 +54,6 @@ def fail(*arguments):
     raise RuntimeError("not now")
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_copy_needs_no_room_in_either_data_directory_and_can_be_passed_on():
     async with stores() as cluster:
@@ -71,7 +72,6 @@ async def test_a_copy_needs_no_room_in_either_data_directory_and_can_be_passed_o
         assert not leftovers(cluster)
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_copy_brings_the_volumes_of_the_outbox_along():
     outbox = Outbox()
@@ -134,7 +134,6 @@ async def test_a_copy_that_no_snapshot_relies_on_is_deleted_at_the_next_start():
         assert await cluster.nodes["n2"].read(total) == SIZE
 
 
-@pytest.mark.slow
 @simulated
 async def test_a_copy_that_fails_the_check_is_not_acknowledged():
     class Garbling(SqliteMachine):

@@ -28,6 +28,8 @@ from .support import (
     written,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def machine(tmp_path):
@@ -152,7 +154,6 @@ def test_slice_is_found_by_its_key(machine):
     assert machine._scan(*cursor) == (value, None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("definition", ["(k, v)", "(k PRIMARY KEY, v) WITHOUT ROWID", "(k, g AS (1), v)"])
 @pytest.mark.parametrize("size", [SLICE_BYTES + 1, 3 * SLICE_BYTES])
 def test_large_row_is_a_slice_by_itself(machine, definition, size):
@@ -164,7 +165,6 @@ def test_large_row_is_a_slice_by_itself(machine, definition, size):
         assert len(before - set(after(machine, f"UPDATE x SET v = {change} WHERE k = 3"))) == 1
 
 
-@pytest.mark.slow
 def test_large_value_is_read_in_pieces(machine):
     batch(machine, add(1, 8 * SLICE_BYTES))
     tracemalloc.start()
@@ -176,7 +176,6 @@ def test_large_value_is_read_in_pieces(machine):
     batch(machine, add(2, 8 * SLICE_BYTES))  # The scan has put SQLite's limit for a length back.
 
 
-@pytest.mark.slow
 def test_widest_table_is_covered(machine):
     batch(machine, f"CREATE TABLE x ({WIDE}, last)", "INSERT INTO x (last) VALUES (1), (2)")
     assert tuple(slices(machine)) != after(machine, "UPDATE x SET last = 3 WHERE last = 2")

@@ -18,6 +18,8 @@ from fencepost.runtime.embedding.sqlite import database, files, inspector, space
 from ..damage import PAGE, contents, flip, zero
 from .support import CONTEXT, SCHEMA, add, column, make, numbers, opened, slices
 
+pytestmark = pytest.mark.slow
+
 FILL = f"{numbers(60)} INSERT INTO t SELECT i, printf('row-%d-%.*c', i, 300, 'x') FROM n"
 INDEXES = count(1)
 
