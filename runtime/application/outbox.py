@@ -215,7 +215,7 @@ class Outbox(OutboxResources):
         for those enqueued before it, even if they are due later.
         """
         # A union's name is "Union" or missing, depending on the version of Python.
-        if not (name := name or (command.__name__ if isinstance(command, type) else "")):
+        if not (name := name or (command.__name__ if issubclass(type(command), type) else "")):
             raise ConfigurationError(f"{command!r} has no name to give its timer", next_step="pass name=")
         effect: Effect[P, None] = Effect(TIMER_PREFIX + name, MACHINE, command, None)
         self._add(effect)
