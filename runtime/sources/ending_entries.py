@@ -87,10 +87,11 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
         return [success(ending, command)]
     if state is CommandState.IN_DOUBT and ending.id != name:
         return [Uncertain(resource, token, [command.index], True)]
-    if state not in AT_REST and ending.id != name and not command.error.startswith(REPLACES):
+    named = command.error.removeprefix(REPLACES).split() if command.error.startswith(REPLACES) else []
+    if state not in AT_REST and (more := [each for each in ending.id.split() if each not in (name, *named)]):
         # The old follow-up may have succeeded in the last moment. See ``outbox/dispatch/predecessors.py``.
         attempt = DispatchRow(command.index, command.attempt + 1)
-        row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + ending.id, 0)
+        row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + " ".join([*named, *more]), 0)
         return [Dispatch(resource, token, [attempt]), Outcome(resource, token, [row])]
     if state is CommandState.CANCELLED:
         return cancel_unapplied(command, token, ending.error, f"it was cancelled {_BEFORE}")

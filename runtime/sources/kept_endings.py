@@ -112,28 +112,59 @@ class KeptEndings:
     def of_predecessor(self, command: CommandRecord) -> Ending | None:
         """For a follow-up that a restore has created, the latest state of the one that it replaces.
 
-        Its ``id`` lists the ids that the follow-up has had.
+        Its ``id`` lists the ids that the follow-up has had. An older follow-up is compared with a restored copy's.
 
         A restore also leads commands through states that they never had, such as in doubt on the way to a success. The
         follow-ups of those states get a cancellation.
         """
-        if command.resource == MACHINE or command.operation_id in self._latest or not (report := report_in(command)):
+        if command.resource == MACHINE or not (report := report_in(command)):
             return None
         origin = self._machine.commands.get(report.command_id)
-        ending = (self.own(origin) or self.of_predecessor(origin)) if origin else self._latest.get(report.command_id)
-        if ending is None or ending.follow_up is None or self.incarnation_of(command) <= ending.incarnation:
+        ending = (self.of_predecessor(origin) or self.own(origin)) if origin else self._latest.get(report.command_id)
+        if ending is None or (name := ending.follow_up) is None:
             return None
-        name, facts = ending.follow_up, (b"", ending.incarnation, ending.time_ns, 1)
-        if name and report.state is ending.reported and name not in self._machine.commands:
+        is_new = bool(name) and name not in self._machine.commands
+        if command.operation_id in self._latest or self.incarnation_of(command) <= ending.incarnation:
+            return self._of_copy(command, report, origin, ending, name) if origin and is_new else None
+        if is_new and report.state is ending.reported:
             names = [name]
-            while names[-1] not in self._latest and names[-1] in self._renamed:
+            # Restores that alternate between two logs rename a follow-up back and forth.
+            while names[-1] not in self._latest and self._renamed.get(names[-1], name) not in names:
                 names.append(self._renamed[names[-1]])
-            latest = self._latest.get(names[-1]) or Ending("", *facts, CommandState.COMMITTED)
-            return replace(latest, id=" ".join(names))
-        if ending.state in TERMINAL and (origin is None or origin.state is ending.state):
-            return Ending("", *facts, CommandState.CANCELLED, SUPERSEDED, follow_up="")
-        return None
+            return replace(self._latest.get(names[-1]) or _unfinished(ending), id=" ".join(names))
+        return _superseded(ending, origin)
+
+    def _of_copy(
+        self, command: CommandRecord, report: Report, origin: CommandRecord, ending: Ending, name: str
+    ) -> Ending | None:
+        """For a follow-up that this log had before a restored copy gave its command the follow-up ``name``.
+
+        The other log may have had both, so that ``name`` reports a later ending. It would then have finished this one
+        first. So only a success of ``name`` counts, and only for a follow-up that has not failed.
+        """
+        own, theirs = self._latest.get(command.operation_id), self._latest.get(name)
+        is_later = ending.incarnation > (own.incarnation if own else self.incarnation_of(command))
+        is_own_past = any(number == ending.incarnation for _, number in self._machine.incarnations)
+        is_id_reused = origin.index > command.index
+        if not is_later or is_own_past or is_id_reused or command.state in (CommandState.DEAD, CommandState.FAILED):
+            return None
+        delivered = theirs if theirs and theirs.state is CommandState.SUCCEEDED else None
+        if report.state is ending.reported:
+            return delivered or (None if own else replace(_unfinished(ending), id=name))
+        return _superseded(ending, origin) if delivered and not own else None
 
     def incarnation_of(self, follow_up: CommandRecord) -> int:
         """The incarnation that has created it. A leader gives an index to the inherited ones before anything else."""
         return next((number for since, number in reversed(self._machine.incarnations) if since < follow_up.index), 0)
+
+
+def _unfinished(ending: Ending) -> Ending:
+    """The state of a follow-up of ``ending`` whose own ending no source has kept."""
+    return Ending("", b"", ending.incarnation, ending.time_ns, 1, CommandState.COMMITTED)
+
+
+def _superseded(ending: Ending, origin: CommandRecord | None) -> Ending | None:
+    """The cancellation of a follow-up that reports another state than ``ending``, if that one is the last."""
+    if ending.state in TERMINAL and (origin is None or origin.state is ending.state):
+        return replace(_unfinished(ending), state=CommandState.CANCELLED, error=SUPERSEDED, follow_up="")
+    return None

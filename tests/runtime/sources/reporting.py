@@ -3,6 +3,7 @@
 import itertools
 import json
 
+from fencepost.outbox.state.follow_ups import follow_ups_of
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.resources.common.outcomes import failed
 
@@ -36,6 +37,10 @@ class Shop(SimShop):
         self.put_log(saved)
         self.recover(incarnation)
         self.calls.clear()
+
+    def follow_ups(self, name):
+        machine = self.node("n1").machine
+        return [each for _, each in follow_ups_of(machine, machine.commands[name])]
 
     def states(self, effect):
         return [each.state for each in self.node("n1").machine.commands.values() if each.effect == effect]

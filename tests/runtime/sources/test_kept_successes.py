@@ -8,6 +8,7 @@ import pytest
 from fencepost.base.units import SECOND
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
+from fencepost.outbox.state.on_end import OnEnd, is_follow_up_id
 from fencepost.runtime.sources import ending_rows
 from fencepost.runtime.sources.ending_rows import Ending, decode, encode
 from fencepost.runtime.sources.restoration import Restoration
@@ -56,6 +57,108 @@ def test_unfinished_follow_up_runs_once_with_the_original_result(shop):
         shop.resources["db"].come_up()
         shop.work()
         assert shop.calls == expected
+
+
+@pytest.mark.parametrize(("stop", "is_copied"), [("go_down", True), ("hang", True), ("go_down", False)])
+@pytest.mark.parametrize("was_restored", [False, True])
+def test_original_log_does_not_repeat_the_follow_up_of_a_restored_copy(
+    shop, monkeypatch, stop, is_copied, was_restored
+):
+    def without_follow_ups(endings):
+        return encode(each for each in endings if not is_follow_up_id(each.id))
+
+    older, db = shop.save_log(), shop.resources["db"]
+    getattr(db, stop)()
+    shop.order("paid", "cards")
+    shop.work(1)
+    if was_restored:
+        shop.restore(older)
+        shop.work()
+    original = shop.save_log()
+    shop.restore(older)
+    if not is_copied:
+        del shop.on_end["db", "relay"]
+        monkeypatch.setattr("fencepost.runtime.sources.endings.encode", without_follow_ups)
+    db.come_up()
+    db.restart()
+    shop.work()
+    assert shop.calls[0] == ("relay", "succeeded", 2)
+    shop.restore(original)
+    shop.work()
+    assert (shop.calls, set(shop.states("relay")), shop.findings()) == ([], {"succeeded"}, [])
+
+
+def test_original_log_does_not_repeat_the_end_of_a_chain(shop):
+    older = shop.save_log()
+    shop.on_end["db", "relay"] = OnEnd("cards", "credit")
+    shop.on_end.pop(("cards", "credit"))
+    shop.resources["cards"].go_down()
+    shop.kill("n1")
+    shop.order("paid", "mail")
+    shop.work()
+    original = shop.save_log()
+    assert shop.calls[1:] == ["paid", ("relay", "succeeded", 2)]
+    shop.restore(older)
+    shop.resources["cards"].come_up()
+    shop.work()
+    assert shop.calls == [("credit", "succeeded", 3)]
+    shop.restore(original)
+    shop.work()
+    assert (shop.calls, shop.findings()) == ([], [])
+
+
+def test_original_log_does_not_report_a_failure_after_a_copy_has_reported_the_later_success(shop):
+    older, db, shop.refusing = shop.save_log(), shop.resources["db"], {"credit"}
+    db.go_down()
+    shop.order("paid", "cards")
+    shop.work(1)
+    shop.refusing = set()
+    shop.call("command.redrive", id="paid")
+    original = shop.save_log()
+    shop.restore(older)
+    db.come_up()
+    shop.work()
+    assert shop.calls[0] == ("relay", "succeeded", 2)
+    shop.restore(original)
+    shop.work()
+    assert (shop.calls, shop.findings()) == ([], [])
+
+
+@pytest.mark.parametrize("later", ["succeeds", "is cancelled"])
+def test_follow_up_does_not_get_the_ending_of_a_later_one_from_an_earlier_restore(shop, later):
+    db, shop.refusing = shop.resources["db"], {"credit", "relay"}
+    if later == "is cancelled":
+        db.go_down()
+    shop.order("refused", "cards")
+    shop.work(4)
+    shop.order("stamps the source", "mail")
+    shop.work(3)
+    saved, shop.refusing = shop.save_log(), {"credit"}
+    shop.restore(saved)
+    shop.work()
+    shop.call("command.redrive", id="refused", not_applied=True)
+    if later == "is cancelled":
+        shop.call("command.cancel", id=shop.follow_ups("refused")[1].operation_id)
+    assert shop.follow_ups("refused")[1].state == ("succeeded" if later == "succeeds" else "cancelled")
+    shop.restore(saved)
+    db.come_up()
+    shop.work()
+    assert shop.follow_ups("refused")[0].state == ("failed" if later == "succeeds" else "succeeded")
+
+
+def test_restores_may_alternate_between_two_logs(shop):
+    older, db, shop.refusing = shop.save_log(), shop.resources["db"], {"credit"}
+    db.go_down()
+    shop.order("refused", "cards")
+    shop.work(1)
+    for saved in (older, shop.save_log()):
+        shop.restore(saved)
+        shop.work()
+    shop.call("command.cancel", id="refused")  # This stores its ending again, with the first follow-up's id.
+    shop.restore(older)
+    db.come_up()
+    shop.work()
+    assert shop.calls.count(("relay", "failed", None)) == 1
 
 
 @pytest.mark.parametrize("in_backup", [False, True])
