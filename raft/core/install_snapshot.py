@@ -30,7 +30,7 @@ def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
     snapshot = state.snapshot
     if snapshot is None or snapshot.last_index < state.log.previous_index:
         raise AssertionError(f"entries up to {state.log.previous_index} are gone, the newest snapshot is {snapshot}")
-    if whole := _begin_transfer(state, progress, max(state.log.previous_index, state.recovery_index)):
+    if whole := _begin_transfer(state, progress, state.snapshot_only_index):
         kept = max(state.options.catch_up_bytes, 2 * whole.size_bytes)
         progress.log_kept_until = state.log_growth + (kept if state.room_bytes is None else min(kept, state.room_bytes))
         send_chunk(state, peer, progress)

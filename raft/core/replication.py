@@ -60,7 +60,7 @@ def send_entries(state: RaftState, peer: str, progress: Progress) -> None:
     while progress.next_index <= log.last_index:
         if progress.state is ProgressState.PROBE and progress.probe_sent:
             return
-        if progress.next_index <= log.previous_index or progress.next_index <= state.recovery_index:
+        if progress.next_index <= state.snapshot_only_index:
             if not state.needs_recovery_snapshot:  # Otherwise the follower's answer to a heartbeat leads here again.
                 send_snapshot(state, peer, progress)
             return

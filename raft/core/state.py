@@ -242,6 +242,11 @@ class RaftState:
         return self.recovery_index > (0 if self.snapshot is None else self.snapshot.last_index)
 
     @property
+    def snapshot_only_index(self) -> int:
+        """A follower can get the entries up to this index only as a snapshot."""
+        return max(self.log.previous_index, self.recovery_index)
+
+    @property
     def lacks_state(self) -> bool:
         return self.state_wanted_from > 0
 

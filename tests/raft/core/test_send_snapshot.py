@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND
-from fencepost.raft.core.configuration import Configuration, encode_configuration
+from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import (
     ChunkUnavailable,
@@ -267,6 +267,8 @@ def test_after_a_forced_recovery_a_joining_node_never_sees_the_old_configuration
     node.refuse("n2", 3, (0, 0))
     node.acknowledge("n2", 0)
     assert (node.take("n2"), node.chunks) == ([], [])
+    refused = node.change(Change(ChangeKind.ADD_VOTER, "n2"))
+    assert refused == ("NOT_CAUGHT_UP", "n1", "n2 is behind by 4, and needs a snapshot")
     node.advance(HEARTBEAT)
     [wanted] = node.wanted
     assert (wanted.last_index, wanted.configuration) == (4, alone)
