@@ -288,6 +288,8 @@ def _resubmit_if_told(site: Site, lost: list[Work], cancelled: list[Work]) -> No
         cancelled = cancelled + [
             work for work in lost if work.effect == "charge" and orders[work.ticket].cancel_requested
         ]
+        if "except of work that has taken effect" in alarm:
+            cancelled = [work for work in cancelled if not site.providers.has_applied(work)]
         for work in sorted({*lost, *cancelled}):
             commands = [work.effect] * (work in lost) + ["cancel"] * (work in cancelled)
             site.processes.wait_until(partial(site.customers.submit, orders[work.ticket], *commands), str(work))

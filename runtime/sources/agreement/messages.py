@@ -26,7 +26,7 @@ _ENQUEUE_AGAIN = (
     "recurring work included; "
     "if you chose or stored its id, enqueue it again under that id, but check a naked resource first; "
     "otherwise enqueue it only if it has not taken effect, and is not unfinished in:  fencepost command list; "
-    "repeat your recent cancellations"
+    "repeat your recent cancellations, except of work that has taken effect, which would be reported as cancelled"
 )
 
 
