@@ -203,17 +203,17 @@ def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
         if (
             entry.term in ledger.leaderships
             and as_requested(entry) not in submitted
-            and not _is_kept_row(ledger, entry)
+            and not _was_read_back(ledger, entry)
         ):
             raise PropertyViolated("history", f"no client requested {entry}")
 
 
-def _is_kept_row(ledger: Ledger, entry: Entry) -> bool:
-    """A restored cluster enters a kept row as due since it was written, or at its own later time. It drops the
-    deadline of a command that had failed, so that it can record that ending again.
+def _was_read_back(ledger: Ledger, entry: Entry) -> bool:
+    """A restored cluster enters a kept or undeleted row as due since it was written, or at its own later time. It drops
+    the deadline of a command that had failed, so that it can record that ending again.
     """
     command, database = ledger.commands.get(entry.index), ledger.world.database
-    if not (ledger.incarnation > 1 and command and database and database.keeps(command.operation_id)):
+    if not (ledger.incarnation > 1 and command and database and command.operation_id in database.inserted):
         return False
     row = ledger.world.submitted[command.operation_id]
     if command.operation_id in ledger.failed_before and not command.deadline_ns:

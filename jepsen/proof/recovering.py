@@ -37,15 +37,17 @@ def set_clocks(world: World, lead_ns: int) -> None:
             host.jump(lead_ns - host.skew_ns)
 
 
-def delete_executed_rows(world: World) -> None:
-    """Without ``keep_rows``, a row that was executed but not deleted is submitted again, and only a fenced resource is
-    certain to recognise that. The operator waits for calls that may be on their way, and looks the other rows up.
+def delete_executed_rows(world: World, *, restores: bool = True) -> None:
+    """Without ``keep_rows``, a row that was executed but not deleted is submitted again. A fenced resource recognises
+    that, and a restore finds the naked rows noted in a source with stamps. The operator waits for calls that may be on
+    their way, and looks the other rows up.
     """
     database = world.database
     if database is None or database.keep_ns:
         return
     rows = [world.submitted[name] for name in database.operation_ids()]
-    rows = [row for row in rows if world.resources[row.resource].spec.guarantee is not Guarantee.FENCED]
+    safe = (Guarantee.FENCED, Guarantee.NAKED) if restores and database.serial() else (Guarantee.FENCED,)
+    rows = [row for row in rows if world.resources[row.resource].spec.guarantee not in safe]
     if rows:
         world.run_for(KEY_MARGIN_NS)
     for row in rows:

@@ -241,10 +241,11 @@ class SourceCoordinator(LoopObserver):
             self._cancellations[name] = Cancellations(
                 name, *parts, no_repeat, lambda: new_rows_key(name) in records.applied
             )
-        cancellations, kept = self._cancellations[name], None
+        cancellations = self._cancellations[name]
+        restoration = Restoration(tenure, self._loop, self._machine, self._gate)
         if name in self._gate.unread:
-            self._restoration = self._restoration or Restoration(tenure, self._loop, self._machine, self._gate)
-            kept = KeptRows(name, self._restoration, self._loop, self._service, cancellations)
+            restoration = self._restoration = self._restoration or restoration
+        kept = KeptRows(name, restoration, self._loop, self._service, cancellations)
         exchange = Exchange(name, source.keep_ns, records, tenure, self._gate, kept)
         helpers = submitter, cancellations, exchange, ReusedRows(records, tenure)
         relay = Relay(name, source.connect, owner, self._known_effects, *helpers, loop)

@@ -20,7 +20,7 @@ from .cancellations import Cancellations
 from .ending_rows import decode
 from .restoration import Reading, Restoration, RowTrace
 from .rows import command_of, notes_of
-from .table import BATCH_ROWS, CANCELLED, NOT_DELETED, Kept, Table, run_on
+from .table import BATCH_ROWS, CANCELLED, NOT_DELETED, Kept, Skipped, Table, run_on
 
 _LOG = get_logger("fencepost.sources")
 
@@ -69,6 +69,17 @@ class KeptRows:
         await run_on(node_loop, self._cancellations.repeat, waiting)
         _LOG.warning("kept_rows_read", source=self._source, rows=recovered)
         return recovered
+
+    async def read_offered(self, table: Table, offered: Collection[int]) -> None:
+        """For a source that keeps no rows: enter those that the old cluster may have executed without deleting them."""
+        node_loop, wanted, blocked, more = self._loop.event_loop, set(offered), set[tuple[str, str]](), True
+        table.rewind()
+        while more:
+            rows, more = await table.read(Skipped())
+            more = more and rows[-1].id < max(wanted)
+            found = [Kept(row, NOT_DELETED, None) for row in rows if row.id in wanted and not row.is_cancellation]
+            await run_on(node_loop, self._enter, found, blocked, Reading())
+        await run_on(node_loop, self._restoration.record_marks)
 
     async def _read_endings(self, table: Table, since: int, *, plain: bool) -> None:
         """Pass on the endings that were stored after the stamp ``since`` was issued."""

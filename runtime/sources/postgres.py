@@ -390,7 +390,7 @@ class PostgresTable:
         columns = zip(*((row.id, row.version, name, error) for row, name, error in rows), strict=True)
         return {row_id for (row_id,) in await self._connection.fetch(_RENAME, *self._owner, *map(list, columns))}
 
-    async def offer(self, row_ids: Collection[int]) -> None:
+    async def offer(self, row_ids: Collection[int], *, insist: bool) -> None:
         found = await self._connection.fetch(_OFFER, *self._owner, json.dumps(list(row_ids)))
         check_serial(self.stamp, found[0][0] if found else None)
 

@@ -210,8 +210,8 @@ class Relay:
             return len(rows), True, False
         receipt = self.exchange.receipts(self._table)
         batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in others]
-        if offered := [row.id for row, each in batch if isinstance(each, Submission)]:
-            await self.exchange.offer(self._table, [*offered, *dict(self._undeleted)])
+        if offered := [row for row, each in batch if isinstance(each, Submission)]:
+            await self.exchange.offer(self._table, offered, (row_id for row_id, _ in self._undeleted))
         while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
             if self.stop.cancelled():
                 return 0, False, False

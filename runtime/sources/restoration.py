@@ -109,10 +109,7 @@ class Restoration:
 
     async def _apply(self, readings: dict[str, Reading], cancellations: Cancellations) -> None:
         notes = await self._end(self._own_endings())
-        while self._unmarked:
-            commands = filter(None, map(self._machine.by_id.get, self._unmarked.popleft()))
-            self._tenure.mark_unrecorded([each for each in commands if each.state not in FINAL])
-            await self.commit()
+        await self.record_marks()
         for name, each in readings.items():
             notes |= await self._end_if_never_due(name, each)
         ended, count = set[int](), -1
@@ -231,6 +228,12 @@ class Restoration:
         The log records that once the endings are applied. A mark now could report a finished command as in doubt.
         """
         self._unmarked.append(operation_ids)
+
+    async def record_marks(self) -> None:
+        while self._unmarked:
+            commands = filter(None, map(self._machine.by_id.get, self._unmarked.popleft()))
+            self._tenure.mark_unrecorded([each for each in commands if each.state not in FINAL])
+            await self.commit()
 
     async def commit(self, *entries: OutboxEntry) -> None:
         """Wait until these entries, and all that were proposed before them, are applied."""

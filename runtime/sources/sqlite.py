@@ -380,14 +380,14 @@ class SqliteTable:
                 raise
             return None
 
-    async def offer(self, row_ids: Collection[int]) -> None:
+    async def offer(self, row_ids: Collection[int], *, insist: bool) -> None:
         def work(database: sqlite3.Connection) -> int:
             self._check(database)
             return database.execute("UPDATE fencepost_source SET offered = ?", (json.dumps(list(row_ids)),)).rowcount
 
         # The application's transactions are no outage, unless they hold the lock for long.
         for _ in range(_CREATE_TIMEOUT_MS // _BUSY_TIMEOUT_MS):
-            if await self._unless_busy(work):
+            if await self._unless_busy(work) or not insist:
                 return
         await self._transact(work, write=True)
 

@@ -121,7 +121,7 @@ class SourceState(NamedTuple):
     """None if ``fencepost_source`` has not been migrated, and so has no columns for a stamp."""
     can_keep: bool = False
     offered: Collection[int] = ()
-    """With ``keep_rows``, the ids of the rows that may have been taken and not deleted."""
+    """The ids of rows that may have been taken and not deleted. ``Exchange.offer`` says when they are stored."""
     can_keep_endings: bool = False
     """Whether the nodes can use ``fencepost_endings``, which was added in 0.6.0, as well as ``fencepost_kept``."""
 
@@ -355,8 +355,8 @@ class Table(Protocol):
     async def rename(self, rows: Sequence[tuple[Row, str, str | None]]) -> set[int]:
         """Give each row a new operation id and error, unless it is locked or has changed. Returns the affected ids."""
 
-    async def offer(self, row_ids: Collection[int]) -> None:
-        """Store ``SourceState.offered``."""
+    async def offer(self, row_ids: Collection[int], *, insist: bool) -> None:
+        """Store ``SourceState.offered``. Unless ``insist`` is set, a locked database is left as it is."""
 
     async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
         """The next batch, in id order, of the rows kept after the stamp ``since`` and the ready ``offered`` ones."""

@@ -143,7 +143,7 @@ def _follow_remedy(stage: Stage, older: bool) -> Stage:
     """Accept the loss, unless that is refused or risks repeats. Otherwise recover one node as a new incarnation."""
     world = stage.world
     is_fenced = any(each.spec.guarantee is Guarantee.FENCED for each in world.resources.values())
-    delete_executed_rows(world)
+    delete_executed_rows(world, restores=False)
     if (is_fenced or not older) and _is_accepted(stage):
         return stage
     require(is_fenced or older, "an empty log is not accepted, although no resource is fenced")

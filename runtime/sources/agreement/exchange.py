@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError, NotLeader, WrongCluster
 from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
+from ....outbox.capabilities import capabilities
 from ....outbox.dispatch.sources import Leadership
+from ....outbox.resource import Guarantee
 from ....outbox.state.codec import TIME_NS_MAX
 from ....outbox.state.receipt import receipt_encoder, table_number
 from ....outbox.state.retention import forgotten_until_ns
@@ -54,16 +56,15 @@ class Exchange:
         records: CounterpartStore,
         tenure: Leadership,
         gate: AgreementGate,
-        kept: KeptRows | None,
+        kept: KeptRows,
     ) -> None:
-        """``kept`` is given if the cluster waits for this source's kept rows."""
         self._name, self._key = name, source_key(name)
         self.keep_ns = keep_ns
         self._records = records
         self._tenure = tenure
         self._gate = gate
         self._now_ns = records.effects.now_ns
-        self._kept = kept
+        self._kept, self._is_awaited = kept, name in gate.unread
         self.endings = EndingKeeper(records.machine, tenure.token.incarnation, self._now_ns)
         self._node_loop = asyncio.get_running_loop()
         self.is_compared = False
@@ -98,8 +99,7 @@ class Exchange:
                         await table.claim(owner, effects, source)
                         source = source._replace(owner=owner)
                     case ReadKeptRows(since):
-                        can_read = self._kept if source.can_keep else None
-                        recovered = await can_read.read(table, since, source.offered) if can_read else 0
+                        recovered = await self._read_back(table, source, since)
                         actions += await self._on_node(self._compare, source, recovered)
                     case CheckRows(went_back=went_back) as wanted:
                         check = RowCheck(self._name, wanted, self._records, self._tenure)
@@ -115,7 +115,7 @@ class Exchange:
             self._node_loop.call_soon_threadsafe(self._compared, started_ns, False)
             raise
         before, self.server = self.server, table.server
-        self._kept, self.is_compared = None, True
+        self._is_awaited, self.is_compared = False, True
         if self.server != before:  # A ledger may be waiting for this, or may still be on the old server.
             self._node_loop.call_soon_threadsafe(self._tenure.check_ledgers)
         self._node_loop.call_soon_threadsafe(self._compared, started_ns, True)
@@ -124,6 +124,15 @@ class Exchange:
             await asyncio.sleep(LEVEL_POLL_S)
         if resources:
             await self._on_node(self._await_ledgers, resources)
+
+    async def _read_back(self, table: Table, source: SourceState, since: int) -> int:
+        """Returns the number of deleted rows that a restored log has got back."""
+        if self._is_awaited and source.can_keep:
+            return await self._kept.read(table, since, source.offered)
+        if source.offered:
+            self._node_loop.call_soon_threadsafe(self._hold_dispatch)
+            await self._kept.read_offered(table, source.offered)
+        return 0
 
     def interrupted(self) -> None:
         """Call when the table has failed or changed. A ledger in the same database may have lost records."""
@@ -137,10 +146,17 @@ class Exchange:
             return lambda row_id, created_s: b""
         return receipt_encoder(table_number(table.stamp.history or self._name), self._serial)
 
-    async def offer(self, table: Table, row_ids: Collection[int]) -> None:
-        """Call before rows are submitted. They can then be executed, but are kept only once they are deleted."""
-        if self._keeps:
-            await table.offer(row_ids)
+    async def offer(self, table: Table, rows: Sequence[Row], undeleted: Iterable[int]) -> None:
+        """Call before rows are submitted. They can be executed before they are deleted, which a restore must know.
+
+        That costs a commit. Without ``keep_rows``, it is spent only if a resource would not recognise a repeat.
+        """
+        if self._keeps or (self._stamps and self._would_repeat({row.resource for row in rows})):
+            await table.offer({*(row.id for row in rows), *undeleted}, insist=self._keeps)
+
+    def _would_repeat(self, names: Collection[str]) -> bool:
+        resources = (each for name, each in self._records.effects.resources.items() if name in names)
+        return any(each.guarantee is Guarantee.NAKED or capabilities(each).dedupes_by_position for each in resources)
 
     async def issue(self, table: Table, rows: int, *, deferred: bool = False) -> Stamp | None:
         """The stamp with which this many rows may be deleted, whose commands are committed."""

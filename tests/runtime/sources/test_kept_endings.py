@@ -169,6 +169,29 @@ async def test_failure_is_kept_for_commands_that_were_running_in_the_backup_or_a
     assert (bank.calls, bank.reports) == (["next"], [("next", "succeeded")])
 
 
+@pytest.mark.parametrize("more", ["", KEEP], ids=["without keep_rows", "with keep_rows"])
+async def test_naked_row_that_was_executed_but_not_deleted_is_in_doubt_and_later_rows_run(bank, monkeypatch, more):
+    async def never(*_):
+        await asyncio.Event().wait()
+
+    bank.guarantee = "naked"
+    async with bank.node(more):
+        await bank.take("first")
+        await bank.reach(first="succeeded")
+        await bank.back_up()
+        with monkeypatch.context() as stuck:
+            stuck.setattr(exchange.Exchange, "settle", never)
+            bank.shop.insert(0, operation_id="sent", lane="", resource="bank")
+            await bank.reach(sent="succeeded")
+        monkeypatch.setattr(coordinator, "LAST_STAMP_S", 0)
+    bank.shop.insert(0, operation_id="later", lane="", resource="bank")
+    await bank.restore()
+    async with bank.node(more):
+        await bank.reach(sent="in-doubt", later="succeeded")
+        await eventually_async(lambda: not bank.shop.errors(), what="the deletion of both rows")
+    assert bank.calls == ["later"]
+
+
 async def test_request_to_cancel_a_running_command_puts_it_in_doubt(bank, monkeypatch):
     async with bank.node():
         await bank.back_up()

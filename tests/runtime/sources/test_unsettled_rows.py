@@ -33,7 +33,7 @@ class NoStamps:
     def receipts(self, table):
         return lambda row_id, created_s: b""
 
-    async def offer(self, table, row_ids):
+    async def offer(self, table, rows, undeleted):
         pass
 
     async def issue(self, table, rows, deferred):
