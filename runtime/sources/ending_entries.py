@@ -88,7 +88,8 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
     if state is CommandState.IN_DOUBT and ending.id != name:
         return [Uncertain(resource, token, [command.index], True)]
     named = command.error.removeprefix(REPLACES).split() if command.error.startswith(REPLACES) else []
-    if state not in AT_REST and (more := [each for each in ending.id.split() if each not in (name, *named)]):
+    more = [each for each in ending.id.split() if each not in (name, *named)] if ending.id != name else []
+    if state not in AT_REST and more:
         # The old follow-up may have succeeded in the last moment. See ``outbox/dispatch/predecessors.py``.
         attempt = DispatchRow(command.index, command.attempt + 1)
         row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + " ".join([*named, *more]), 0)

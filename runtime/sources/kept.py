@@ -59,14 +59,12 @@ class KeptRows:
                 if not row.is_cancellation:
                     commands.append(kept)
                     reading.rows.setdefault(name, []).append(RowTrace(row.id, kept.serial, row.created_s))
-            await run_on(node_loop, self._enter, commands, blocked, reading)
+            await run_on(node_loop, restoration.mark, await run_on(node_loop, self._enter, commands, blocked, reading))
             recovered += sum(each.serial != NOT_DELETED for each in page)
         await run_on(node_loop, restoration.entered, self._source, reading)
         await self._read_endings(table, since, plain=True)
         recovered -= await run_on(node_loop, restoration.complete, reading, self._cancellations)
-        # The cancellations that are still in the outbox table must also take effect before the first dispatch.
-        waiting = notes_of(self._source, await table.cancellations(again=True))
-        await run_on(node_loop, self._cancellations.repeat, waiting)
+        await self._repeat_cancellations(table)
         _LOG.warning("kept_rows_read", source=self._source, rows=recovered)
         return recovered
 
@@ -78,8 +76,14 @@ class KeptRows:
             rows, more = await table.read(Skipped())
             more = more and rows[-1].id < max(wanted)
             found = [Kept(row, NOT_DELETED, None) for row in rows if row.id in wanted and not row.is_cancellation]
-            await run_on(node_loop, self._enter, found, blocked, Reading())
-        await run_on(node_loop, self._restoration.record_marks)
+            entered = await run_on(node_loop, self._enter, found, blocked, Reading())
+            await run_on(node_loop, self._restoration.mark_now, entered)
+        await self._repeat_cancellations(table)
+
+    async def _repeat_cancellations(self, table: Table) -> None:
+        """The cancellations that are still in the outbox table must also take effect before the first dispatch."""
+        waiting = notes_of(self._source, await table.cancellations(again=True))
+        await run_on(self._loop.event_loop, self._cancellations.repeat, waiting)
 
     async def _read_endings(self, table: Table, since: int, *, plain: bool) -> None:
         """Pass on the endings that were stored after the stamp ``since`` was issued."""
@@ -90,8 +94,8 @@ class KeptRows:
             for first in range(0, len(endings), BATCH_ROWS):
                 await run_on(self._loop.event_loop, self._restoration.add, endings[first : first + BATCH_ROWS])
 
-    async def _enter(self, rows: Sequence[Kept], blocked: set[tuple[str, str]], reading: Reading) -> None:
-        """Commit the rows' commands, ignoring the backlog limits.
+    async def _enter(self, rows: Sequence[Kept], blocked: set[tuple[str, str]], reading: Reading) -> list[str]:
+        """Commit the rows' commands, ignoring the backlog limits. Returns their ids.
 
         ``blocked`` collects each (resource, lane) with a refused row in the outbox table, which later rows wait for.
         """
@@ -115,7 +119,7 @@ class KeptRows:
             if not deleted and (refused or command is None):
                 blocked.add((row.resource, row.lane))
         await self._restoration.commit(*commands.values())
-        await self._restoration.mark(list(commands))
+        return list(commands)
 
     def _command(self, kept: Kept) -> Command | None:
         try:

@@ -210,8 +210,7 @@ class Relay:
             return len(rows), True, False
         receipt = self.exchange.receipts(self._table)
         batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in others]
-        if offered := [row for row, each in batch if isinstance(each, Submission)]:
-            await self.exchange.offer(self._table, offered, (row_id for row_id, _ in self._undeleted))
+        is_noted = await self.exchange.offer(self._table, others, (row_id for row_id, _ in self._undeleted))
         while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
             if self.stop.cancelled():
                 return 0, False, False
@@ -221,6 +220,8 @@ class Relay:
         self.progress.relayed_ns |= dict.fromkeys((row.resource for row in outcome.committed), self._submitter.now_ns())
         self.progress.errors += len(outcome.refused)
         self._undeleted.update(row[:2] for row in outcome.committed)
+        if is_noted and len(outcome.committed) < len(others):  # A restore would put the rest in doubt too.
+            await self._table.offer({row_id for row_id, _ in self._undeleted}, insist=False)
         done, time = [row for row in rows if row[:2] in self._undeleted], asyncio.get_running_loop().time
         gathered_at = time() + min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s)
         stamp = await self.exchange.issue(self._table, len(done), deferred=not more) if done else None

@@ -109,7 +109,8 @@ class Restoration:
 
     async def _apply(self, readings: dict[str, Reading], cancellations: Cancellations) -> None:
         notes = await self._end(self._own_endings())
-        await self.record_marks()
+        while self._unmarked:
+            await self.mark_now(self._unmarked.popleft())
         for name, each in readings.items():
             notes |= await self._end_if_never_due(name, each)
         ended, count = set[int](), -1
@@ -229,11 +230,10 @@ class Restoration:
         """
         self._unmarked.append(operation_ids)
 
-    async def record_marks(self) -> None:
-        while self._unmarked:
-            commands = filter(None, map(self._machine.by_id.get, self._unmarked.popleft()))
-            self._tenure.mark_unrecorded([each for each in commands if each.state not in FINAL])
-            await self.commit()
+    async def mark_now(self, operation_ids: Collection[str]) -> None:
+        commands = filter(None, map(self._machine.by_id.get, operation_ids))
+        self._tenure.mark_unrecorded([each for each in commands if each.state not in FINAL])
+        await self.commit()
 
     async def commit(self, *entries: OutboxEntry) -> None:
         """Wait until these entries, and all that were proposed before them, are applied."""

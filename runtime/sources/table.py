@@ -356,7 +356,7 @@ class Table(Protocol):
         """Give each row a new operation id and error, unless it is locked or has changed. Returns the affected ids."""
 
     async def offer(self, row_ids: Collection[int], *, insist: bool) -> None:
-        """Store ``SourceState.offered``. Unless ``insist`` is set, a locked database is left as it is."""
+        """Store ``SourceState.offered``. Unless ``insist`` is set, a locked SQLite database is left as it is."""
 
     async def kept(self, since: int, offered: Collection[int], after: Kept | None) -> list[Kept]:
         """The next batch, in id order, of the rows kept after the stamp ``since`` and the ready ``offered`` ones."""

@@ -45,7 +45,7 @@ MUTANTS = (
     _mutant("endings are not kept", *_NO_ENDINGS),
     _mutant("a restore does not report the rows that it lost", comparison._disagreement, "if missing ", "if False "),
     _mutant("kept rows are not entered", KeptRows._enter, "*commands.values()", ""),
-    _mutant("kept rows count as never sent", KeptRows._enter, "await self._restoration.mark(", "len("),
+    _mutant("kept rows count as never sent", KeptRows._enter, "return list(commands)", "return []"),
     _mutant(
         "kept cancellations are not repeated",
         KeptRows.read,

@@ -146,13 +146,16 @@ class Exchange:
             return lambda row_id, created_s: b""
         return receipt_encoder(table_number(table.stamp.history or self._name), self._serial)
 
-    async def offer(self, table: Table, rows: Sequence[Row], undeleted: Iterable[int]) -> None:
+    async def offer(self, table: Table, rows: Sequence[Row], undeleted: Iterable[int]) -> bool:
         """Call before rows are submitted. They can be executed before they are deleted, which a restore must know.
 
         That costs a commit. Without ``keep_rows``, it is spent only if a resource would not recognise a repeat.
+        Returns whether it was.
         """
-        if self._keeps or (self._stamps and self._would_repeat({row.resource for row in rows})):
-            await table.offer({*(row.id for row in rows), *undeleted}, insist=self._keeps)
+        if not rows or not (self._keeps or (self._stamps and self._would_repeat({row.resource for row in rows}))):
+            return False
+        await table.offer({*(row.id for row in rows), *undeleted}, insist=self._keeps)
+        return True
 
     def _would_repeat(self, names: Collection[str]) -> bool:
         resources = (each for name, each in self._records.effects.resources.items() if name in names)

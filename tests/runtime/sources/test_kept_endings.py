@@ -192,6 +192,25 @@ async def test_naked_row_that_was_executed_but_not_deleted_is_in_doubt_and_later
     assert bank.calls == ["later"]
 
 
+@pytest.mark.parametrize("more", ["", KEEP], ids=["without keep_rows", "with keep_rows"])
+async def test_naked_row_that_was_read_but_not_taken_runs_after_a_restore(bank, more):
+    bank.guarantee = "naked"
+    async with bank.node(more):
+        await bank.take("first")
+        await bank.reach(first="succeeded")
+        bank.shop.execute("BEGIN")
+        bank.shop.insert(0, operation_id="refused", resource="bank", effect="unknown")
+        bank.shop.insert(0, operation_id="behind", resource="bank")
+        bank.shop.execute("COMMIT")
+        await eventually_async(lambda: any(bank.shop.errors()))
+        await bank.back_up()
+    bank.shop.execute("UPDATE fencepost_outbox SET effect = 'charge', error = NULL")
+    await bank.restore()
+    async with bank.node(more):
+        await bank.reach(refused="succeeded", behind="succeeded")
+    assert bank.calls == ["refused", "behind"]
+
+
 async def test_request_to_cancel_a_running_command_puts_it_in_doubt(bank, monkeypatch):
     async with bank.node():
         await bank.back_up()

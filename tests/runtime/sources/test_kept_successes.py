@@ -146,6 +146,18 @@ def test_follow_up_does_not_get_the_ending_of_a_later_one_from_an_earlier_restor
     assert shop.follow_ups("refused")[0].state == ("failed" if later == "succeeds" else "succeeded")
 
 
+def test_words_of_an_id_are_not_taken_for_the_earlier_ids_of_a_follow_up(shop):
+    saved, shop.refusing = shop.save_log(), {"credit"}
+    shop.order("first refund")
+    shop.work(1)
+    shop.refusing = set()
+    shop.call("resource.pause", name="db")
+    shop.call("command.redrive", id="first refund")
+    shop.restore(saved)
+    shop.work()
+    assert shop.calls == ["first refund"]
+
+
 def test_restores_may_alternate_between_two_logs(shop):
     older, db, shop.refusing = shop.save_log(), shop.resources["db"], {"credit"}
     db.go_down()
