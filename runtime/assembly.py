@@ -258,7 +258,8 @@ class WiredNode:
         if court is not None:
             court.start(older.cluster_entries if older else (), self.machine.take)
         if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
-            target.deliveries = Deliveries(loop, self.machine, self._writes.applier, self._admits, self.levels.require)
+            calls = self._admits, self.levels.require, self.effects.delivered
+            target.deliveries = Deliveries(loop, self.machine, self._writes.applier, *calls)
 
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()

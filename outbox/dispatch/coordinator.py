@@ -176,6 +176,11 @@ class EffectsCoordinator:
         if self._when_idle and tenure.idle:
             self._notify_idle()
 
+    def delivered(self, operation_id: str, entry_index: int) -> None:
+        """See :meth:`UnrecordedAttempts.delivered`."""
+        if self._tenure is not None:
+            self._tenure.delivered(operation_id, entry_index)
+
     def commands_changed(self, changes: Changes) -> None:
         pass  # The queues are updated in ``applied`` instead, which gets submissions and changes in log order.
 

@@ -216,7 +216,13 @@ class Tenure:
             elif session.blocked and name not in self._follow_ups.blocked:
                 session.unblock()
 
+    def delivered(self, operation_id: str, entry_index: int) -> None:
+        if self._unrecorded is not None:
+            self._unrecorded.delivered(operation_id, entry_index)
+
     def _submitted(self, commands: list[CommandRecord]) -> None:
+        if self._unrecorded is not None and self._unrecorded.repeated_entries:
+            self._unrecorded.mark_enqueued(commands)
         for command in commands:
             if command.deadline_ns:
                 self._deadlines.watch((command,))

@@ -27,6 +27,8 @@ from ..resource import Guarantee
 from ..state.codec import ONLY_TO_CANCEL_NS, Cancel, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
 from ..state.command_state import CommandState
 from ..state.earlier_levels import was_fenced
+from ..state.follow_ups import origin_of
+from ..state.receipt import enqueuing_entry
 from ..state.record import AT_REST, CommandRecord
 from ..state.transitions import AttemptVerdict
 from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
@@ -63,6 +65,8 @@ class UnrecordedAttempts:
         """The latest time that the earlier incarnation is known to have reached, from the stamps of its sources."""
         self._read_back: set[int] = set()
         """The indexes of the commands that were passed to :meth:`mark_late`."""
+        self.repeated_entries: set[int] = set()
+        """The entries with an ending or a timer that the machine may have applied in an earlier incarnation too."""
 
     def _now_ns(self) -> int:
         loop = self._context.node_loop
@@ -105,6 +109,24 @@ class UnrecordedAttempts:
         """Mark those of these commands that have been due, although this incarnation has submitted them."""
         self._read_back.update(each.index for each in commands)
         self._mark_due(commands)
+
+    def delivered(self, operation_id: str, entry_index: int) -> None:
+        """The state machine has applied this ending or timer. It may have done so before the restore, if the timer or
+        the ended command was due by then.
+        """
+        commands = self._context.machine.commands
+        if self._start.term and (delivery := commands.get(operation_id)):
+            cause = commands.get(origin_of(delivery) or "") or delivery
+            if (cause.not_before_ns or cause.submitted_ns) <= self._start.time_ns:
+                self.repeated_entries.add(entry_index)
+
+    def mark_enqueued(self, commands: list[CommandRecord]) -> None:
+        """Mark the new commands that ``repeated_entries`` have enqueued, if no resource would recognise the repeat."""
+        for each in commands:
+            managed = self._context.resources.get(each.resource)
+            is_naked = managed is not None and managed.resource.guarantee is Guarantee.NAKED
+            if is_naked and enqueuing_entry(each.receipt) in self.repeated_entries:
+                self._mark([each], in_doubt=True)
 
     def reached(self, time_ns: int) -> None:
         """Take into account that the earlier incarnation ran until ``time_ns``, even if the clocks are behind that.

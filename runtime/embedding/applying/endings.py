@@ -63,6 +63,8 @@ class Deliveries:
     machine: ProposalApplier[Any, Any]
     admits: Callable[[bytes], bool]
     require_level: Callable[[str, int], None]
+    delivered: Callable[[str, int], None]
+    """Is told the id of each ending or timer that the machine has applied, and the index of that entry."""
     at_once: int = BATCH_LIMIT
     """How many endings to propose together. It falls to one when ``apply`` raises, and then rises with each success.
 
@@ -152,8 +154,9 @@ class _Sink(ProposalSink):
             self._done(self._outcomes)
 
     def applied(self, keys: Sequence[Attempt], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        for key, result in zip(keys, map(decode_result, results), strict=True):
+        for key, entry, result in zip(keys, entries, map(decode_result, results), strict=True):
             if result.status in (Status.APPLIED, Status.RESULT_LOST):
+                self._deliveries.delivered(key.operation_id, entry.index)
                 self._deliveries.at_once = min(self._deliveries.at_once + 1, BATCH_LIMIT)
                 self.end([key], succeeded(_RESULT))
             elif result.status == Status.INVALID:
