@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, cast
 
 from ..base.errors import ResourceUnavailable
 from ..base.token import FencingToken
-from .resource import Attempt, Found, Resource
+from .resource import Attempt, Found, Guarantee, Resource
 from .sighting import Sighting
 from .status import Exposure
 
@@ -121,3 +121,8 @@ _OLDER_NAMES = {"dedupes_by_position": "dedupes_by_place", "refusal_is_definite"
 def capabilities(resource: Resource) -> Capabilities:
     """The resource's optional members. Each is read when it is used, because a claim may change it."""
     return resource if isinstance(resource, Capabilities) else cast(Capabilities, _Undeclared(resource))
+
+
+def overlooks_repeats(resource: Resource) -> bool:
+    """Whether it would execute a command again that a restored log sends as a new one."""
+    return resource.guarantee is Guarantee.NAKED or capabilities(resource).dedupes_by_position

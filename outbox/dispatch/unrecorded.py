@@ -22,7 +22,7 @@ from ...base.levels import UNCERTAIN_LEVEL
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...raft.core.level import LevelTooLow
-from ..capabilities import capabilities
+from ..capabilities import capabilities, overlooks_repeats
 from ..resource import Guarantee
 from ..state.codec import ONLY_TO_CANCEL_NS, Cancel, Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
 from ..state.command_state import CommandState
@@ -65,8 +65,8 @@ class UnrecordedAttempts:
         """The latest time that the earlier incarnation is known to have reached, from the stamps of its sources."""
         self._read_back: set[int] = set()
         """The indexes of the commands that were passed to :meth:`mark_late`."""
-        self.repeated_entries: set[int] = set()
-        """The entries with an ending or a timer that the machine may have applied in an earlier incarnation too."""
+        self.repeated_entries: dict[int, int] = {}
+        """The entries with an ending or a timer that an earlier incarnation may have applied too, and from when."""
 
     def _now_ns(self) -> int:
         loop = self._context.node_loop
@@ -111,21 +111,35 @@ class UnrecordedAttempts:
         self._mark_due(commands)
 
     def delivered(self, operation_id: str, entry_index: int) -> None:
-        """The state machine has applied this ending or timer. It may have done so before the restore, if the timer or
-        the ended command was due by then.
+        """The state machine has applied this ending or timer. It may have done so before the restore too, if the
+        earlier incarnation had the timer or the ended command, and that was due.
         """
         commands = self._context.machine.commands
-        if self._start.term and (delivery := commands.get(operation_id)):
-            cause = commands.get(origin_of(delivery) or "") or delivery
-            if (cause.not_before_ns or cause.submitted_ns) <= self._start.time_ns:
-                self.repeated_entries.add(entry_index)
+        if not self._start.term or (delivery := commands.get(operation_id)) is None:
+            return
+        cause = commands.get(origin_of(delivery) or "") or delivery
+        is_new = cause.error == UNRECORDED and delivery.term >= self._start.term  # The restore has put it in doubt.
+        due_ns = cause.not_before_ns or cause.submitted_ns
+        if due_ns <= self._start.time_ns and not is_new and self._was_there_before(cause, due_ns):
+            self.repeated_entries[entry_index] = due_ns
+
+    def _was_there_before(self, command: CommandRecord, due_ns: int) -> bool:
+        """Whether it is from the backup, from a kept row, or a later tick of a timer that is catching up."""
+        if command.term < self._start.term:
+            return True
+        if (entry := enqueuing_entry(command.receipt)) is not None:
+            return self.repeated_entries.get(entry, due_ns) < due_ns
+        activations = self._context.machine.activations
+        own = (each.time_ns for each in activations if each.activation.token.incarnation == self._token.incarnation)
+        return command.submitted_ns <= min(own, default=0)
 
     def mark_enqueued(self, commands: list[CommandRecord]) -> None:
-        """Mark the new commands that ``repeated_entries`` have enqueued, if no resource would recognise the repeat."""
+        """Mark the new commands that ``repeated_entries`` have enqueued, unless their resource recognises a repeat."""
         for each in commands:
-            managed = self._context.resources.get(each.resource)
-            is_naked = managed is not None and managed.resource.guarantee is Guarantee.NAKED
-            if is_naked and enqueuing_entry(each.receipt) in self.repeated_entries:
+            since_ns = self.repeated_entries.get(enqueuing_entry(each.receipt) or 0)
+            managed, delay_ns = self._context.resources.get(each.resource), each.not_before_ns - each.submitted_ns
+            was_due = since_ns is not None and since_ns + delay_ns <= self._start.time_ns
+            if was_due and managed and overlooks_repeats(managed.resource):
                 self._mark([each], in_doubt=True)
 
     def reached(self, time_ns: int) -> None:

@@ -8,9 +8,8 @@ from typing import Any, TypeVar
 
 from ....base.errors import ConfigurationError, NotLeader, WrongCluster
 from ....base.levels import RECEIPTS_LEVEL, STAMPS_LEVEL
-from ....outbox.capabilities import capabilities
+from ....outbox.capabilities import overlooks_repeats
 from ....outbox.dispatch.sources import Leadership
-from ....outbox.resource import Guarantee
 from ....outbox.state.codec import TIME_NS_MAX
 from ....outbox.state.receipt import receipt_encoder, table_number
 from ....outbox.state.retention import forgotten_until_ns
@@ -158,8 +157,7 @@ class Exchange:
         return True
 
     def _would_repeat(self, names: Collection[str]) -> bool:
-        resources = (each for name, each in self._records.effects.resources.items() if name in names)
-        return any(each.guarantee is Guarantee.NAKED or capabilities(each).dedupes_by_position for each in resources)
+        return any(overlooks_repeats(each) for name, each in self._records.effects.resources.items() if name in names)
 
     async def issue(self, table: Table, rows: int, *, deferred: bool = False) -> Stamp | None:
         """The stamp with which this many rows may be deleted, whose commands are committed."""

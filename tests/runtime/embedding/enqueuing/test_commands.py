@@ -229,10 +229,12 @@ async def test_after_a_restore_a_waiting_cancellation_is_not_certain_and_default
 @pytest.mark.slow
 async def test_after_a_restore_a_repeated_ending_does_not_run_its_naked_command_again(tmp_path):
     def pay_the_agent(ending):
-        return Pay("agent", id=f"fee-{ending.command_id}") if ending.request.to != "agent" else Cancel("-")
+        in_s = 3600 * (ending.request.to == "patient")
+        return Pay("agent", id=f"fee-{ending.command_id}", in_s=in_s) if ending.request.to != "agent" else Cancel("-")
 
     async with (shop := Shop(on_end=pay_the_agent, guarantee="naked", allow_duplicates=True)).running(1) as cluster:
         await shop.client.pause("state-machine")
+        await (await shop.command(Pay("patient", id="later"))).result()
         await (await shop.command(Pay("ann", id="old"))).result()
         await cluster.nodes["n1"].backup(tmp_path / "backup")
         await shop.client.resume("state-machine")
@@ -242,10 +244,10 @@ async def test_after_a_restore_a_repeated_ending_does_not_run_its_naked_command_
         await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1")
         await cluster.start()
         await shop.client.resume("state-machine")
-        await shop.propose(Pay("bob", id="new"))
+        await shop.propose(Pay("bob", id="new", in_s=-3600))
         await eventually_async(lambda: "fee-new" in shop.paid)
-        assert shop.state("n1").commands["fee-old"].state == "in-doubt"
-        assert shop.paid == ["old", "fee-old", "new", "fee-new"]
+        assert [shop.state("n1").commands[name].state for name in ("fee-old", "fee-later")] == ["in-doubt", "committed"]
+        assert shop.paid == ["later", "old", "fee-old", "new", "fee-new"]
 
 
 @dataclass
