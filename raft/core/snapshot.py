@@ -24,6 +24,8 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
     size = state.sizes.add_entries(entries)
     state.applied_bytes += size
     state.log_growth += size + ENTRY_BYTES * len(entries)
+    if state.out.take_snapshot is not None:
+        _label(state)  # It was asked for earlier in this step, but the caller takes it after applying these entries.
     _ask_if_due(state)
 
 
@@ -47,9 +49,13 @@ def ask_for_snapshot(state: RaftState, *, again: bool = False) -> None:
     known = bool(state.configuration_at(applied)[1].voters)
     if (applied > newest or (again and applied == newest)) and known and not is_sending_older_snapshot(state):
         state.snapshot_wanted = True
-        state.labelled_bytes = state.applied_bytes
-        state.out.take_snapshot = label_at(state, applied)
-        state.out.take_whole = state.whole_wanted
+        _label(state)
+
+
+def _label(state: RaftState) -> None:
+    state.labelled_bytes = state.applied_bytes
+    state.out.take_snapshot = label_at(state, state.apply_reported)
+    state.out.take_whole = state.whole_wanted
 
 
 def ask_for_whole_snapshot(state: RaftState) -> None:
