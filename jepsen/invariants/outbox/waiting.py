@@ -177,6 +177,8 @@ def _is_half_full(leader: SimNode, resource: ResourceSpec) -> bool:
     """Whether the due commands use half of their limit, or leave less than that to the sum of all commands."""
     spec, pending = leader.host.definition(resource), leader.machine.pending.get(resource.name, {})
     limit, due, scheduled_lanes = spec.dispatch.limits.commands if spec else 0, 0, set[str]()
+    if (managed := leader.effects.managed.get(resource.name)) and managed.outgoing and managed.executing:
+        limit = managed.definition.dispatch.limits.commands  # A reload takes effect once the running calls have ended.
     for command in sorted(pending.values(), key=attrgetter("lane_position")):
         if command.not_before_ns > command.submitted_ns:
             scheduled_lanes.add(command.lane)
