@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
+from ...outbox.state.loss_table import EFFECT_LOST
 from ...outbox.status import Exposure
 from .address_watch import AddressWatch
 from .agreement.exchange import Exchange
@@ -107,6 +108,8 @@ class Relay:
 
         They are never resubmitted: the cluster may have forgotten their ids, and would then execute them again.
         """
+        self._effect_lost: set[int] = set()
+        """The ids of the rows that stay in the table until their commands are redone."""
         self._stranded = False
         self._at_end = False
         """Whether the last read has reached the end of the table."""
@@ -210,7 +213,7 @@ class Relay:
             return len(rows), True, False
         receipt = self.exchange.receipts(self._table)
         batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in others]
-        is_noted = await self.exchange.offer(self._table, others, (row_id for row_id, _ in self._undeleted))
+        is_noted = await self.exchange.offer(self._table, others, self._in_log())
         while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
             if self.stop.cancelled():
                 return 0, False, False
@@ -220,8 +223,10 @@ class Relay:
         self.progress.relayed_ns |= dict.fromkeys((row.resource for row in outcome.committed), self._submitter.now_ns())
         self.progress.errors += len(outcome.refused)
         self._undeleted.update(row[:2] for row in outcome.committed)
+        self._effect_lost -= {row.id for row in outcome.committed}
+        self._effect_lost |= {row.id for row, error in outcome.refused if error.startswith(EFFECT_LOST)}
         if is_noted and len(outcome.committed) < len(others):  # A restore would put the rest in doubt too.
-            await self._table.offer({row_id for row_id, _ in self._undeleted}, insist=False)
+            await self._table.offer(self._in_log(), insist=False)
         done, time = [row for row in rows if row[:2] in self._undeleted], asyncio.get_running_loop().time
         gathered_at = time() + min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s)
         stamp = await self.exchange.issue(self._table, len(done), deferred=not more) if done else None
@@ -241,6 +246,10 @@ class Relay:
         now_ns, committed = self._submitter.now_ns(), {row.id for row in outcome.committed}
         taken = (each.command for row, each in batch if row.id in committed and isinstance(each, Submission))
         return len(rows), more, any(command.not_before_ns <= now_ns for command in taken)
+
+    def _in_log(self) -> set[int]:
+        """The ids of the rows that are still in the table, although the log has their commands."""
+        return {row_id for row_id, _ in self._undeleted} | self._effect_lost
 
     async def _without_reused(self, rows: list[Row]) -> list[Row] | None:
         """The rows that are to be submitted. Returns None if some have got new ids, and so must be read again."""

@@ -201,10 +201,13 @@ def test_cancellations_in_the_source_keep_lost_effects_from_being_redone_also_in
 
 
 @pytest.mark.parametrize("shop", [{"keep_rows": True}], indirect=True)
-def test_cancellation_of_a_lost_effect_outlasts_a_restore(shop):
+@pytest.mark.parametrize("later_rows", [[], ["later"]])
+def test_cancellation_of_a_lost_effect_outlasts_a_restore(shop, later_rows):
     backup = shop.save_log()
     shop.order("unwanted")
     lose(shop)
+    for name in later_rows:
+        shop.order(name, "cards")
     shop.call("command.cancel", id="unwanted")
     shop.put_log(backup)
     shop.recover(2)
