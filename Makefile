@@ -143,10 +143,12 @@ coverage: $(VENV)/dev.stamp
 clean:
 	rm -rf $(VENV) build dist .coverage .pytest_cache .ruff_cache .mypy_cache .import_linter_cache src/*.egg-info
 
+# The newest pip installs twice as fast as the one that comes with Python 3.11, which is also slow to set up.
 $(PY):
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("fencepost needs Python 3.11 or newer; $(PYTHON) is %d.%d. Choose one: make PYTHON=python3.11 demo" % sys.version_info[:2])'
 	@echo 'setting up $(VENV)'
-	@$(PYTHON) -m venv $(VENV)
+	@$(PYTHON) -m venv --without-pip $(VENV)
+	@$(PYTHON) -m pip --python $(PY) --quiet install --no-compile pip 2>/dev/null || $(PYTHON) -m venv $(VENV)
 
 # Each target installs only what it needs. Python compiles a module when it is first imported, which spares the many
 # that never are. The tests import nearly all of our own source, so that is compiled while pip works.
