@@ -9,7 +9,7 @@ import pytest
 from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
-from fencepost.raft.core.events import ChunkUnavailable, SnapshotNotTaken, SnapshotTaken
+from fencepost.raft.core.events import ChunkUnavailable, SnapshotNotTaken, SnapshotTaken, Transition
 from fencepost.raft.core.log import OlderEntries
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from fencepost.raft.core.options import Options
@@ -141,6 +141,25 @@ def test_snapshot_metadata_describes_the_applied_index() -> None:
     assert node.raft.snapshot == snapshot
     assert node.raft.configuration == Configuration(THREE, retired=("n4",))
     assert node.raft.configuration_at(5) == (3, FOUR)
+
+
+def test_snapshot_requested_in_a_step_that_commits_covers_the_entries_of_that_step() -> None:
+    """The node applies a step's entries before it takes the snapshot, so it cannot capture an earlier index."""
+    node = SingleNode(term=1, options=EVERY_FIVE)
+    node.become_leader()
+    node.acknowledge("n3", 1)
+    node.propose(*[b"x"] * 4)
+    node.settle()
+    node.acknowledge("n2", 5)
+    node.step(SnapshotTaken(node.now, node.wanted.pop(), whole=False))
+    node.change(Change(ChangeKind.ADD_LEARNER, "n4"), transition=Transition.IMPLICIT)
+    node.settle()
+    joint = node.raft.configuration
+    node.unreachable("n3")  # The next entries for n3 are compacted, and the stored snapshot cannot be sent.
+    assert (node.applied_to, node.wanted) == (5, [])
+    node.acknowledge("n2", 6)  # The leader commits the joint configuration, and tries to send its successor to n3.
+    assert (node.applied_to, node.wanted) == (6, [label(6, 2, joint, configuration_index=6)])
+    assert node.raft.out.take_whole
 
 
 # -- compaction ------------------------------------------------------------------------------------
