@@ -10,6 +10,7 @@ from fencepost.base.errors import ResourceUnavailable
 from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.effects import ResourceClient
+from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.capabilities import Occupied
 from fencepost.outbox.dispatch.ledger_check import LedgerCheck
 from fencepost.outbox.dispatch.proposing import propose
@@ -17,6 +18,7 @@ from fencepost.outbox.state import retention
 from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Redo, Retention
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.resources.common.outcomes import again, failed
+from fencepost.runtime.sources.cancellations import WAIT_S
 from fencepost.runtime.sources.restoration import Restoration
 
 from .recovering import causes, lose, sql, state, working_shop
@@ -198,6 +200,40 @@ def test_cancellations_in_the_source_keep_lost_effects_from_being_redone_also_in
     assert shop.call("cluster.redo", resource="db").value["skipped"] == 20
     shop.call("cluster.accept", name="db")
     assert (shop.executions(), shop.findings()) == ({"first": 1}, [])
+
+
+def restore_before_the_deletion(shop, monkeypatch, **resources):
+    """The restored log lacks these rows' commands, which the old cluster has taken in one batch."""
+    backup = shop.save_log()
+    with monkeypatch.context() as stuck:
+        stuck.setattr(SimTable, "settle", lambda *_, **__: asyncio.Event().wait())
+        for name, resource in resources.items():
+            shop.order(name, resource)
+        shop.work(1)
+    shop.put_log(backup)
+    shop.recover(2)
+
+
+@pytest.mark.parametrize(("has_ordered_lanes", "expected"), [(False, "succeeded"), (True, "in-doubt")])
+def test_undeleted_row_is_in_doubt_after_a_restore_if_its_resource_knows_only_positions(
+    shop, monkeypatch, has_ordered_lanes, expected
+):
+    monkeypatch.setattr(ResourceClient, "dedupes_by_place", has_ordered_lanes)
+    restore_before_the_deletion(shop, monkeypatch, sent="cards")
+    shop.work()
+    assert (state(shop, "sent"), shop.database.commands()) == (expected, set())
+
+
+def test_waiting_cancellation_stops_an_undeleted_row_even_if_the_source_is_late_after_a_restore(shop, monkeypatch):
+    shop.resources["cards"].go_down()
+    restore_before_the_deletion(shop, monkeypatch, unwanted="cards", receipt="mail")
+    shop.resources["cards"].come_up()
+    shop.database.cancel("unwanted", in_time=False)
+    shop.database.waited_for, shop.database.failing = False, 2
+    shop.work(WAIT_S + 1)  # After this, due commands no longer wait for the next read.
+    shop.database.failing, shop.database.delay_s = 0, 0.1
+    shop.work(3)
+    assert (state(shop, "unwanted"), shop.executions()["unwanted"]) == ("in-doubt", 0)
 
 
 @pytest.mark.parametrize("shop", [{"keep_rows": True}], indirect=True)

@@ -14,6 +14,7 @@ import pytest
 
 from fencepost import ApplyContext, Ending, Outbox, Permanent, ProposalRejected, SqliteMachine, enqueue_cancel
 from fencepost.outbox.state.invariants import violations
+from fencepost.storage.backup.forced_recovery import force_recovery
 from fencepost.testing import Cluster
 
 from ....waiting import eventually_async
@@ -104,6 +105,17 @@ class Shop:
 
     def state(self, name):
         return self.cluster.nodes[name]._started.server.machine
+
+    def save_log(self):
+        """A copy of the simulated disk of a lone node."""
+        return self.cluster.nodes["n1"]._platform.disk.after_kill()
+
+    async def restore(self, saved):
+        disk = self.cluster.nodes["n1"]._platform.disk
+        await self.cluster.stop("n1")
+        disk.restore(saved)
+        force_recovery(self.cluster.folder / "n1", lambda plan: plan.configuration, disk=disk)
+        await self.cluster.start()
 
     async def propose(self, change, **options):
         return await self.cluster.nodes[await self.cluster.leader()].propose(change, **options)

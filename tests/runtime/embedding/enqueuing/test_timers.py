@@ -19,6 +19,7 @@ from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.cli.root import fencepost
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.outbox.state.command_state import CommandState
+from fencepost.resources.common.handlers import HandlerAdapter
 from fencepost.runtime.embedding.applying.endings import Deliveries
 from fencepost.runtime.sources.ending_rows import DIGEST_BYTES, Ending
 from fencepost.runtime.sources.kept_endings import KeptEndings
@@ -27,7 +28,7 @@ from fencepost.testing import Cluster
 from ....waiting import eventually_async
 from ..disk.support import pass_time, simulated
 from ..upgrades import Journal
-from .support import Cancel, Shop, both
+from .support import Cancel, Payout, Shop, both
 
 
 class Hold(msgspec.Struct, tag=True):
@@ -162,6 +163,39 @@ async def test_a_restore_takes_timers_back_with_the_machine(on_disk, tmp_path):
         await seats.propose(Cancel("cancelled"))
         await seats.client.resume("state-machine")
         assert await seats.endings() == ["past", "due", "later"]
+
+
+class RefundedSeats(Seats):
+    """Each timer has its seat refunded. That of ``due`` also sets a timer that is overdue, as in catching up."""
+
+    def __init__(self, **resource):
+        Shop.__init__(self, on_end=None, **resource)
+        self.expire = self.outbox.timer(Expire)
+
+    def act(self, context, change, note):
+        super().act(context, change, note)
+        if isinstance(change, Expire):
+            # With a not-before time, even a fenced resource is called only once the dispatch entry has committed.
+            self.pay.enqueue(context, Payout("ann"), id=f"refund-{change.seat}", not_before=timedelta(0))
+        if change == Expire("due"):
+            super().act(context, Hold("next", -3), note)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("guarantee", ["naked", "fenced"], ids=["naked", "ordered lanes"])
+@simulated
+async def test_after_a_restore_only_the_commands_of_repeated_timers_are_in_doubt(guarantee, monkeypatch):
+    monkeypatch.setattr(HandlerAdapter, "dedupes_by_position", guarantee == "fenced")
+    async with (seats := RefundedSeats(guarantee=guarantee, allow_duplicates=guarantee == "naked")).running(1):
+        for change in (Hold("due", 1), Hold("later", 10)):
+            await seats.propose(change)
+        saved = seats.save_log()
+        await pass_time(5)
+        await seats.restore(saved)
+        await seats.propose(Hold("new", -3))
+        await pass_time(6)
+        assert [await seats.ending_of(f"refund-{seat}") for seat in ("due", "next")] == ["in-doubt"] * 2
+        assert seats.paid == ["refund-due", "refund-next", "refund-new", "refund-later"]
 
 
 @pytest.mark.slow
