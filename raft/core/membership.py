@@ -97,7 +97,7 @@ def _not_caught_up(state: RaftState, after: Configuration) -> str:
             return f"{node_id} is behind by {behind}, last seen never"
         if silent >= state.options.election_timeout:
             return f"{node_id} is behind by {behind}, last seen {silent / SECOND:.1f} s ago"
-        if progress.match_index < state.snapshot_only_index:
+        if progress.match_index < state.snapshot_only_index or progress.repair is not None:
             # A node that needs a snapshot is not caught up even if it lacks few entries, since the snapshot may be
             # large.
             return f"{node_id} is behind by {behind}, and needs a snapshot"

@@ -17,6 +17,7 @@ from fencepost.raft.core.messages import (
     InstallSnapshotResponse,
     RequestVote,
     RequestVoteResponse,
+    SnapshotWanted,
 )
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
@@ -165,6 +166,19 @@ def test_learner_that_needs_a_snapshot_is_not_promoted() -> None:
     assert node.raft.progress["n4"].state is ProgressState.SNAPSHOT
     refused = node.change(Change(VOTER, "n4"))
     assert refused == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 8, and needs a snapshot")
+    node.receive("n4", InstallSnapshotResponse(4, 6, 10, True, node.now))
+    assert isinstance(node.change(Change(VOTER, "n4")), Accepted)
+
+
+def test_learner_that_has_the_log_but_has_lost_its_state_is_not_promoted() -> None:
+    node = SingleNode(term=3, snapshot=label(6, 3, size_bytes=10), previous=(6, 3))
+    node.become_leader()
+    node.acknowledge("n2", 7)
+    node.change(Change(LEARNER, "n4"))
+    commit(node, "n2", "n4")
+    node.receive("n4", SnapshotWanted(4, 6))
+    refused = node.change(Change(VOTER, "n4"))
+    assert refused == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 0, and needs a snapshot")
     node.receive("n4", InstallSnapshotResponse(4, 6, 10, True, node.now))
     assert isinstance(node.change(Change(VOTER, "n4")), Accepted)
 
