@@ -125,7 +125,7 @@ class Tenure:
             # applied only once they have a log index, so wait for that.
             return
         self.record_definitions()
-        self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
+        self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch, self._stopping)
         if self.token.incarnation == FIRST_INCARNATION:
             # The cluster was never restored, so no commands need to be marked as possibly applied first.
             self._begin_acting()
@@ -136,7 +136,7 @@ class Tenure:
     def _before_cancel(self, command: CommandRecord) -> None:
         """After a restore, a state machine's cancellation can come before the scan that marks the commands."""
         if self._unrecorded is None:
-            UnrecordedAttempts(self._context, self.token, lambda _: None).mark_if_inherited(command)
+            UnrecordedAttempts(self._context, self.token, lambda _: None, self._stopping).mark_if_inherited(command)
         else:
             self._unrecorded.before_cancel(command)
 
@@ -270,6 +270,9 @@ class Tenure:
         """Call this before proposing an entry that cancels or changes the command. See the dispatcher's method."""
         if self._unrecorded is not None:
             self._unrecorded.before_cancel(command)
+        self._stopping(command)
+
+    def _stopping(self, command: CommandRecord) -> None:
         session = self._sessions.get(command.resource)
         if session is not None:
             session.dispatcher.prepare_to_cancel(command.operation_id)

@@ -49,15 +49,21 @@ MARKED_AT_ONCE = 256
 class UnrecordedAttempts:
     """Marks the commands that an earlier incarnation may have executed. Created once a leader has caught up.
 
-    ``released`` is called with the commands whose deadlines may now be enforced.
+    ``released`` is called with the commands whose deadlines may now be enforced. ``stopping`` is called with each
+    command that is about to go in doubt, because a fenced resource could otherwise be called before that is applied.
     """
 
     def __init__(
-        self, context: EffectsContext, token: FencingToken, released: Callable[[list[CommandRecord]], None]
+        self,
+        context: EffectsContext,
+        token: FencingToken,
+        released: Callable[[list[CommandRecord]], None],
+        stopping: Callable[[CommandRecord], None],
     ) -> None:
         self._context = context
         self._token = token
         self._released = released
+        self._stopping = stopping
         self._unmarkable: dict[int, CommandRecord] = {}
         """The commands that can be marked as possibly applied only once the cluster has feature level 3, by index."""
         self._start = incarnation_start(context.machine, *token, self._now_ns())
@@ -112,7 +118,7 @@ class UnrecordedAttempts:
 
     def delivered(self, operation_id: str, entry_index: int) -> None:
         """The state machine has applied this ending or timer. It may have done so before the restore too, if the
-        earlier incarnation had the timer or the ended command, and that was due.
+        earlier incarnation had the timer or the ended command, and that was due or cancelled.
         """
         commands = self._context.machine.commands
         if not self._start.term or (delivery := commands.get(operation_id)) is None:
@@ -120,6 +126,7 @@ class UnrecordedAttempts:
         cause = commands.get(origin_of(delivery) or "") or delivery
         is_new = cause.error == UNRECORDED and delivery.term >= self._start.term  # The restore has put it in doubt.
         due_ns = cause.not_before_ns or cause.submitted_ns
+        due_ns = min(due_ns, cause.cancel_ns or due_ns)
         if due_ns <= self._start.time_ns and not is_new and self._was_there_before(cause, due_ns):
             self.repeated_entries[entry_index] = due_ns
 
@@ -213,6 +220,8 @@ class UnrecordedAttempts:
         """Propose entries that mark these commands as possibly applied. The commands must all belong to
         one resource.
         """
+        for command in commands if in_doubt else ():
+            self._stopping(command)
         for first in range(0, len(commands), MARKED_AT_ONCE):
             part = commands[first : first + MARKED_AT_ONCE]
             propose(self._context.node_loop, *self._entries(part, in_doubt), applied=partial(self._marked, part))

@@ -235,10 +235,12 @@ async def test_after_a_restore_a_repeated_ending_does_not_run_its_naked_command_
     async with (shop := Shop(on_end=pay_the_agent, guarantee="naked", allow_duplicates=True)).running(1) as cluster:
         await shop.client.pause("state-machine")
         await (await shop.command(Pay("patient", id="later"))).result()
+        await shop.propose(Pay("cy", id="off", in_s=3600))
+        await shop.propose(Cancel("off"))
         await (await shop.command(Pay("ann", id="old"))).result()
         await cluster.nodes["n1"].backup(tmp_path / "backup")
         await shop.client.resume("state-machine")
-        await eventually_async(lambda: "fee-old" in shop.paid)
+        await eventually_async(lambda: {"fee-off", "fee-old"} <= set(shop.paid))
         await cluster.stop("n1")
         shutil.rmtree(cluster.folder)
         await cli(cluster, "snapshot", "restore", tmp_path / "backup", cluster.folder / "n1")
@@ -246,8 +248,9 @@ async def test_after_a_restore_a_repeated_ending_does_not_run_its_naked_command_
         await shop.client.resume("state-machine")
         await shop.propose(Pay("bob", id="new", in_s=-3600))
         await eventually_async(lambda: "fee-new" in shop.paid)
-        assert [shop.state("n1").commands[name].state for name in ("fee-old", "fee-later")] == ["in-doubt", "committed"]
-        assert shop.paid == ["later", "old", "fee-old", "new", "fee-new"]
+        states = [shop.state("n1").commands[name].state for name in ("fee-off", "fee-old", "fee-later")]
+        assert states == ["in-doubt", "in-doubt", "committed"]
+        assert sorted(shop.paid) == ["fee-new", "fee-off", "fee-old", "later", "new", "old"]
 
 
 @dataclass

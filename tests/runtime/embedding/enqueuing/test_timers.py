@@ -175,8 +175,7 @@ class RefundedSeats(Seats):
     def act(self, context, change, note):
         super().act(context, change, note)
         if isinstance(change, Expire):
-            # With a not-before time, even a fenced resource is called only once the dispatch entry has committed.
-            self.pay.enqueue(context, Payout("ann"), id=f"refund-{change.seat}", not_before=timedelta(0))
+            self.pay.enqueue(context, Payout("ann"), id=f"refund-{change.seat}")
         if change == Expire("due"):
             super().act(context, Hold("next", -3), note)
 
