@@ -284,10 +284,10 @@ def _resubmit_if_told(site: Site, lost: list[Work], cancelled: list[Work]) -> No
     follow_ups = [Work("charged", work.ticket) for work in lost if work.effect == "charge"]
     site.judge.exempt(Exemption.RESUBMITTED, [*lost, *follow_ups])
     with site.customers.turn:
+        rows = site.judge.read().rows  # An earlier restore of the database may have lost some cancelled orders.
+        cancelled = [work for work in cancelled if work.ticket in rows]
         # A cancellation that has arrived since the restore has found no command.
-        cancelled = cancelled + [
-            work for work in lost if work.effect == "charge" and orders[work.ticket].cancel_requested
-        ]
+        cancelled += [work for work in lost if work.effect == "charge" and orders[work.ticket].cancel_requested]
         if "except of work that has taken effect" in alarm:
             cancelled = [work for work in cancelled if not site.providers.has_applied(work)]
         for work in sorted({*lost, *cancelled}):
