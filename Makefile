@@ -150,18 +150,21 @@ $(PY):
 	@$(PYTHON) -m venv --without-pip $(VENV)
 	@$(PYTHON) -m pip --python $(PY) --quiet install --no-compile pip 2>/dev/null || $(PYTHON) -m venv $(VENV)
 
+# `fencepost --version` reads the installed metadata, so a new version needs a new installation.
+METADATA := pyproject.toml src/fencepost/__init__.py
+
 # Each target installs only what it needs. Python compiles a module when it is first imported, which spares the many
 # that never are. The tests import nearly all of our own source, so that is compiled while pip works.
-$(VENV)/runtime.stamp: pyproject.toml | $(PY)
+$(VENV)/runtime.stamp: $(METADATA) | $(PY)
 	@$(PIP) install --no-compile --editable .
 	@touch $@
 
-$(VENV)/test.stamp: pyproject.toml | $(PY)
+$(VENV)/test.stamp: $(METADATA) | $(PY)
 	@echo 'adding the test tools to $(VENV)'
 	@$(PY) -m compileall -q src/fencepost/*/ & $(PIP) install --no-compile --editable '.[test]' && wait
 	@touch $@ $(VENV)/runtime.stamp
 
-$(VENV)/dev.stamp: pyproject.toml | $(PY)
+$(VENV)/dev.stamp: $(METADATA) | $(PY)
 	@echo 'adding all development tools to $(VENV)'
 	@$(PIP) install --no-compile --editable '.[dev]'
 	@touch $@ $(VENV)/test.stamp $(VENV)/runtime.stamp
