@@ -53,7 +53,7 @@ async def test_blocked_lanes_are_explained_and_cleared_after_an_outage(make_clus
     shown = (await eventually(run, "status", "blocked lanes: 5")).stdout
     assert "mail lane 'e', 510 waiting: typo has effect 'snd'" in shown
     assert "mail lane 'a', 0 waiting: -o a is in doubt" in shown
-    suggestion = next(line for line in shown.splitlines() if "'-o a'" in line).split(":  ")[1]
+    suggestion = next(line for line in shown.splitlines() if "resolve it" in line and "'-o a'" in line).split(":  ")[1]
     assert "in-doubt" in (await run(suggestion)).stdout
 
     (folder / "up").mkdir()
