@@ -67,9 +67,9 @@ DiskState.adopt = adopt
 
 DISK_NEVER_INSTALLS = """
 from fencepost import SqliteMachine
-SqliteMachine.restore = lambda self, chunks, index, bookmark: list(chunks)
+SqliteMachine._replace = lambda self, draft: None
 """
-"""A store on SQLite reads a snapshot, but keeps its old state."""
+"""A store on SQLite receives a copy, but keeps its old state."""
 
 MARKS_ALWAYS_AGREE = """
 from fencepost.runtime.embedding.verdicts import decide, witness
