@@ -65,7 +65,7 @@ async def test_servers_that_founded_a_second_cluster(make_cluster):
     for _ in ("found a cluster", "restart it"):
         await cluster.stop(*cluster.running())
         cluster.start("n2", "n3")
-        await cluster.leader()
+        await cluster.caught_up(1, "n2", "n3")  # A node learns of the founding when it applies the first entry.
     cluster.start("n1")
 
     async def check(name, code):
