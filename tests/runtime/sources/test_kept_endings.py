@@ -171,18 +171,23 @@ async def test_failure_is_kept_for_commands_that_were_running_in_the_backup_or_a
 
 @pytest.mark.parametrize("more", ["", KEEP], ids=["without keep_rows", "with keep_rows"])
 async def test_naked_row_that_was_executed_but_not_deleted_is_in_doubt_and_later_rows_run(bank, monkeypatch, more):
-    async def never(*_):
+    async def never_delete(self, table, done, *others):
+        if not done:
+            return await settle(self, table, done, *others)
+        undeleted.extend(row.operation_id for row in done)
         await asyncio.Event().wait()
 
-    bank.guarantee = "naked"
+    bank.guarantee, settle, undeleted = "naked", exchange.Exchange.settle, []
     async with bank.node(more):
         await bank.take("first")
         await bank.reach(first="succeeded")
         await bank.back_up()
         with monkeypatch.context() as stuck:
-            stuck.setattr(exchange.Exchange, "settle", never)
+            stuck.setattr(exchange.Exchange, "settle", never_delete)
             bank.shop.insert(0, operation_id="sent", lane="", resource="bank")
             await bank.reach(sent="succeeded")
+            # The command can end before the relay gets as far as the deletion.
+            assert await eventually_async(lambda: undeleted) == ["sent"]
         monkeypatch.setattr(coordinator, "LAST_STAMP_S", 0)
     bank.shop.insert(0, operation_id="later", lane="", resource="bank")
     await bank.restore()
