@@ -10,6 +10,7 @@ from ....raft.core.messages import Ballot, Outcomes
 from ....raft.core.quorum import VoteResult, quorum_value, vote_result
 from ....raft.node.apply.verdicts import Abandoned, Scan, Split
 from ..applying.marks import ENQUEUES, agree, is_known, without_result
+from .origins import is_at_fault, origin
 
 
 class Tally(NamedTuple):
@@ -39,7 +40,7 @@ class Settle(NamedTuple):
     at_once: bool
     """Whether the results may be shown before the record is committed."""
     needed: Collection[str] | None = None
-    """The fewest voters that have made an independent majority, if there was one. None if no votes were taken."""
+    """The voters on which a firm verdict rests, if there was one. None if no votes were taken."""
 
 
 class Wait(NamedTuple):
@@ -92,7 +93,8 @@ def _without_majority(
     needs_absent = is_tie or index < tally.term_start
     if is_tie and tally.same_build:
         sides = " and on ".join(map(", ".join, filter(None, [*camps, failed])))
-        verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
+        split = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
+        verdict = _outvoted(tally, index, camps, voted) or split
     elif camps:
         # A success prevails over failures, because only a node that has succeeded can give the others its state.
         camp = max(camps, key=lambda each: (len(_independent(index, each)), tally.leader in each))
@@ -154,16 +156,18 @@ def _camps(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> list[dict
 def _independent(index: int, camp: Mapping[str, Ballot]) -> dict[str, Ballot]:
     """Leave out each copy whose state comes from the same node as another's, and those that do not know their mark."""
     known = {node: each for node, each in camp.items() if is_known(each.marks[index])}
-    by_origin = {_origin(node, camp): node for node in known}
+    by_origin = {origin(node, camp): node for node in known}
     return {node: camp[node] for node in by_origin.values()} or dict(camp)
 
 
-def _origin(node: str, ballots: Mapping[str, Ballot]) -> str:
-    passed: list[str] = []
-    while node not in passed and node in ballots and ballots[node].source:
-        passed.append(node)
-        node = ballots[node].source
-    return min(passed[passed.index(node) :]) if node in passed else node
+def _outvoted(tally: Tally, index: int, camps: list[dict[str, Ballot]], voted: Collection[str]) -> Settle | None:
+    """A majority that includes copies prevails over one voter, if that voter must be the one at fault."""
+    for camp in camps:
+        known = [node for node, each in camp.items() if is_known(each.marks[index])]
+        odd, *more = [node for node in voted if node not in camp]
+        if not more and _is_majority(tally, known) and is_at_fault(odd, known, tally.ballots):
+            return Settle(_outcomes(tally, camp[known[0]], index, firm=True), at_once=True, needed=known)
+    return None
 
 
 def _agreement(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> dict[str, int]:

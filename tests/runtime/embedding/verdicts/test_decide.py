@@ -83,6 +83,46 @@ def test_nodes_of_one_build(ballots, expected):
     assert verdict(*ballots) == expected
 
 
+def copy(mark, source, index):
+    return has(mark, source=source, copied_at=index)
+
+
+@pytest.mark.parametrize(
+    ("ballots", "expected"),
+    [
+        # The majority's states come from two nodes.
+        ((has(X), copy(X, "a", 1), copy(X, "a", 2), has(X), has(Y)), "tell x"),
+        ((has(Y), copy(X, "a", 1), copy(X, "a", 2), copy(X, "a", 3), has(X)), "tell x"),
+        ((has(X), copy(X, "a", 1), has(X), has(Y), BLANK), "wait, or else tell x"),
+        ((has(X), copy(X, "a", 1), has(X), has(Y), DOWN), "wait, or else tell x"),
+        ((has(X), copy(X, "a", 1), has(X), has(Y), has(Y)), "split"),
+        ((has(X), copy(X, "a", 1), has(X), has(Y), FAILED), "split"),
+        ((has(X), has(X), has(Y), WITHOUT_STATE, WITHOUT_STATE), "split"),
+        ((has(X), has(X), copy(0, "a", 1), has(Y), WITHOUT_STATE), "split"),
+        # They may come from one node, through a state of which no ballot tells.
+        ((has(X), copy(X, "a", 1), copy(X, "e", 2), has(Y), DOWN), "wait, or else split"),
+        ((has(X), copy(X, "a", 3), copy(X, "b", 2), copy(Y, "a", 1), WITHOUT_STATE), "split"),
+        # All states come from one node. Its fault would also be in a later copy, but not in an earlier one.
+        ((has(X), copy(X, "a", 1), copy(Y, "a", 2)), "tell x"),
+        ((has(X), copy(X, "a", 2), copy(Y, "a", 1)), "split"),
+        ((has(X), copy(X, "a", 1), copy(Y, "a", 1)), "split"),
+        ((has(X), copy(X, "a", 1), copy(Y, "b", 2)), "split"),
+        ((has(Y), copy(X, "a", 1), copy(X, "a", 2)), "split"),
+        # A source that has replaced its state says nothing about the copies that it gave before.
+        ((copy(Y, "e", 4), copy(X, "a", 1), copy(X, "a", 2), copy(X, "a", 3), DOWN), "wait, or else split"),
+    ],
+)
+def test_copies_count_against_one_voter_only_if_no_single_fault_explains_them(ballots, expected):
+    assert verdict(*ballots) == expected
+
+
+@pytest.mark.parametrize("altered", "abcde")
+def test_after_two_rounds_of_copies_only_the_earliest_copy_cannot_be_outvoted(altered):
+    copies = {"a": ("b", 5), "b": ("e", 3), "c": ("e", 1), "d": ("e", 2), "e": ("b", 4)}
+    ballots = [copy(Y if node == altered else X, *each) for node, each in copies.items()]
+    assert verdict(*ballots) == ("split" if altered == "c" else "tell x")
+
+
 def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_their_results():
     assert verdict(FAILED, has(X), DOWN, same_build=False) == "record x weakly"
     assert verdict(has(X), has(X_WITH_MORE), BLANK, same_build=False) == "record x"

@@ -96,6 +96,39 @@ async def test_a_copy_and_its_source_do_not_outvote_a_sound_node(sound):
         assert (await fleet.stocks(), await fleet.findings()) == ({"tea": 5}, {})
 
 
+@pytest.mark.parametrize(
+    ("rounds", "altered"),
+    [
+        ({"n1": ["n2", "n3"]}, "n5"),
+        ({"n5": ["n3", "n4", "n2", "n1"], "n2": ["n5", "n1"]}, "n2"),
+        ({"n5": ["n3", "n4", "n2", "n1"], "n2": ["n5", "n1"]}, "n4"),
+    ],
+)
+@simulated
+async def test_an_altered_node_is_healed_although_no_scan_has_confirmed_the_latest_copies(monkeypatch, rounds, altered):
+    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
+    async with Stores(*[taking] * 5, retained_entries=0) as fleet:
+        tea = 0
+        for source, names in rounds.items():
+            await fleet.transfer_leadership(source)
+            for name in names:
+                tea = (await fleet.nodes[source].propose("give")).result
+                await pass_time(3)
+                await fleet.nodes[name].snapshot()
+                await fleet.stop(name)
+                for path in fleet.folder.glob(f"{name}.state*"):
+                    path.unlink()
+                await fleet.start(name)
+                await fleet.copied(name, fleet.copies[name] + 1)
+        await pass_time(3)
+        fleet.copies.clear()
+        fleet.alter(altered, ALTER)
+        assert (await fleet.nodes[source].propose("give", id="a")).result == tea + 5
+        await pass_time(10)
+        assert (await fleet.findings(), fleet.copies) == ({}, {altered: 1})
+        assert await fleet.stocks() == {"tea": tea + 5}
+
+
 @pytest.mark.parametrize("down", [(), ("n3",)])
 @simulated
 async def test_a_program_that_stores_chance_keeps_running_and_is_reported(down):

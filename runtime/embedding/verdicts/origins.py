@@ -1,0 +1,50 @@
+"""Where the voters' states come from, and so which of them can have one fault in common. No clock and no I/O."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from ....raft.core.messages import Ballot
+
+
+class _State(NamedTuple):
+    node: str
+    is_replaced: bool
+    """Whether the node has taken a copy since. Its ballot then no longer says where this state came from."""
+
+
+def origin(node: str, ballots: Mapping[str, Ballot]) -> str:
+    """Follow the sources of unconfirmed copies. Nodes with the same origin may have inherited the same fault."""
+    passed: list[str] = []
+    while node not in passed and node in ballots and ballots[node].source:
+        passed.append(node)
+        node = ballots[node].source
+    return min(passed[passed.index(node) :]) if node in passed else node
+
+
+def is_at_fault(odd: str, others: Collection[str], ballots: Mapping[str, Ballot]) -> bool:
+    """Whether no single fault can have reached all the other nodes and spared ``odd``. False if that is not known."""
+    lines = [_ancestry(node, ballots) for node in others]
+    originals = {_State(node, is_replaced=False) for node, each in ballots.items() if not each.source}
+    if sum(any(state in line for line in lines) for state in originals) > 1:
+        return True
+    if not ballots[odd].source:  # A program whose snapshots are incomplete spoils every copy, and only the copies.
+        return False
+    # A fault that all the others have inherited from a state was there before the first of them copied that state.
+    # So a node that has copied it later has the fault too, and cannot differ because of it.
+    shared, own = set(lines[0]).intersection(*lines), _ancestry(odd, ballots)
+    return bool(shared) and all(own.get(state, 0) > min(line[state] for line in lines) for state in shared)
+
+
+def _ancestry(node: str, ballots: Mapping[str, Ballot]) -> dict[_State, float]:
+    """The node's state, and those from which it is known to descend, each with the index at which it was copied."""
+    state, index = _State(node, is_replaced=False), math.inf
+    found: dict[_State, float] = {}
+    while state not in found:
+        found[state] = index
+        if not state.is_replaced and (ballot := ballots.get(state.node)) and ballot.source:
+            source, index = ballots.get(ballot.source), ballot.copied_at
+            state = _State(ballot.source, is_replaced=source is not None and source.copied_at > index)
+    return found
