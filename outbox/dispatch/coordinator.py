@@ -12,9 +12,9 @@ from ...base.logs import get_logger
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import suggested
-from ...raft.core.configuration import Configuration
-from ...raft.core.entry import Entry, Snapshot
+from ...raft.core.entry import Entry
 from ...raft.core.events import Role, RoleChange, TransferBegun, TransferEnded
+from ...raft.node.observers import LoopObserver
 from ...raft.ports import Clock, Randomness
 from ...raft.reports import Pause
 from ..capabilities import capabilities
@@ -49,8 +49,8 @@ STEP_DOWN_DRAIN_NS = 35_000_000_000
 """How long a leader that cannot reach a resource waits for its running calls. It exceeds their default timeout."""
 
 
-class EffectsCoordinator:
-    """Observes the node's loop (``raft.node.observers.LoopObserver``), and runs effects while the node leads."""
+class EffectsCoordinator(LoopObserver):
+    """Runs effects while the node leads."""
 
     def __init__(
         self,
@@ -183,12 +183,6 @@ class EffectsCoordinator:
 
     def commands_changed(self, changes: Changes) -> None:
         pass  # The queues are updated in ``applied`` instead, which gets submissions and changes in log order.
-
-    def restored(self, snapshot: Snapshot) -> None:
-        pass  # Only a follower installs a snapshot, and a follower has no queued commands to update.
-
-    def configuration_changed(self, configuration: Configuration) -> None:
-        pass
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
         """Stop starting effects during a leadership transfer, because the next leader's claim would interrupt them."""

@@ -327,6 +327,7 @@ class StoreChunk(NamedTuple):
     offset: int
     data: bytes
     last: bool
+    source: str
 
 
 class ReadReady(NamedTuple):

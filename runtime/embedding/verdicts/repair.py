@@ -37,6 +37,8 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     """With ``source``, the node from which the state was last copied, and the index of that copy."""
     premature_skips: tuple[int, ...] = ()
     """The ``skip_entries`` that were given before this incarnation had such an entry."""
+    expected: tuple[str, int] | None = None
+    """What ``source`` and ``copied_at`` become once the last received copy is installed, perhaps after a restart."""
 
 
 class Repair:
@@ -68,11 +70,20 @@ class Repair:
     def begin_anew(self) -> None:
         self._store(replace(self.standing, copies=0, builds={}))
 
-    def copied(self, index: int, source: str, *, had_given_way: bool) -> None:
+    def expect(self, index: int, source: str) -> None:
+        self._store(replace(self.standing, expected=(source, index)))
+
+    def installed(self, index: int) -> None:
+        """The machine goes on from the snapshot at this index."""
+        source, copied_at = self.standing.expected or ("", 0)
+        if source and copied_at == index:
+            self._store(replace(self.standing, source=source, copied_at=index, expected=None))
+
+    def copied(self, *, had_given_way: bool) -> None:
         self._copied_at, standing = self._loop.now(), self.standing
         copies = standing.copies + had_given_way
         builds = standing.builds | self._builds() if had_given_way else standing.builds
-        self._store(Standing(0, "", False, copies, builds, source, index, standing.premature_skips))
+        self._store(replace(standing, differs_at=0, difference="", disputes=False, copies=copies, builds=builds))
 
     @property
     def may_copy(self) -> bool:

@@ -137,10 +137,10 @@ class Witness(LoopObserver):
         return admitted is not None and (not failure.error or (admitted.votes and self._program.abandons))
 
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None:
-        raft, index = self._loop.raft, self._loop.applier.last_applied
+        index = self._loop.applier.last_applied
+        self._repair.installed(index)
         if is_copy and (had_given_way or self._program.compares):
-            source = (raft.leader or "?") if self._program.compares else ""
-            self._repair.copied(index, source, had_given_way=had_given_way)
+            self._repair.copied(had_given_way=had_given_way)
         elif self._repair.standing.differs_at and self._staging.host.is_empty:  # The wrong files were moved away.
             self._repair.is_sound_again()
         self._show()
@@ -344,6 +344,10 @@ class Witness(LoopObserver):
         self._told = self._vote_at = 0
         self._early.clear()
         self._loop.lazy.is_spare = False
+
+    def receiving(self, snapshot: Snapshot, source: str) -> None:
+        if self._program.compares:
+            self._repair.expect(snapshot.last_index, source)
 
     def restored(self, snapshot: Snapshot) -> None:
         if snapshot.last_index > self._docket.read_index:

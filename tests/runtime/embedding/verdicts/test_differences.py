@@ -77,11 +77,9 @@ async def test_a_copy_and_its_source_do_not_outvote_a_sound_node(sound):
         await fleet.transfer_leadership("n1")
         await fleet.nodes["n1"].propose("give")
         await pass_time(3)
-        await fleet.nodes["n3"].snapshot()
-        await fleet.stop("n2", "n3")
+        await lose_files(fleet, "n3")
+        await fleet.stop("n2")
         fleet.alter("n1", ALTER)
-        for path in fleet.folder.glob("n3.state*"):
-            path.unlink()
         await fleet.start("n3")
         await fleet.copied("n3")
         await pass_time(3)
@@ -94,6 +92,39 @@ async def test_a_copy_and_its_source_do_not_outvote_a_sound_node(sound):
         await fleet.copied("n3", 2)
         await pass_time(5)
         assert (await fleet.stocks(), await fleet.findings()) == ({"tea": 5}, {})
+
+
+async def lose_files(fleet, name):
+    await fleet.nodes[name].snapshot()
+    await fleet.stop(name)
+    for path in fleet.folder.glob(f"{name}.state*"):
+        path.unlink()
+
+
+@pytest.mark.parametrize("meanwhile", ["restart", "handover"])
+@simulated
+async def test_a_copy_is_known_by_its_source_whatever_happens_during_its_install(monkeypatch, meanwhile):
+    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
+    async with Stores(*[taking] * 5, retained_entries=0) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("give")
+        await pass_time(3)
+        await fleet.stop("n5")
+        fleet.alter("n1", ALTER)
+        await lose_files(fleet, "n2")
+        await fleet.start("n2")
+        await fleet.copied("n2")
+        await lose_files(fleet, "n3")
+        await fleet.start("n3")
+        hurry = fleet.delay("n3", 2)
+        await eventually_async(lambda: fleet.copies["n3"])
+        hurry()
+        await (fleet.restart("n3") if meanwhile == "restart" else fleet.transfer_leadership("n4"))
+        await fleet.copied("n3")
+        await fleet.nodes["n1"].propose("give", id="a")
+        await pass_time(15)
+        assert "split" in await fleet.findings()
+        assert (await fleet.nodes["n4"].read(stock), fleet.copies["n4"]) == ({"tea": 10}, 0)
 
 
 @pytest.mark.parametrize(
@@ -114,10 +145,7 @@ async def test_an_altered_node_is_healed_although_no_scan_has_confirmed_the_late
             for name in names:
                 tea = (await fleet.nodes[source].propose("give")).result
                 await pass_time(3)
-                await fleet.nodes[name].snapshot()
-                await fleet.stop(name)
-                for path in fleet.folder.glob(f"{name}.state*"):
-                    path.unlink()
+                await lose_files(fleet, name)
                 await fleet.start(name)
                 await fleet.copied(name, fleet.copies[name] + 1)
         await pass_time(3)
