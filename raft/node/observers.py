@@ -18,10 +18,6 @@ class LoopObserver(Protocol):
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         return
 
-    def receiving(self, snapshot: Snapshot, source: str) -> None:
-        """The last chunk of a snapshot is about to be stored. From then on, a restart can begin with that snapshot."""
-        return
-
     def restored(self, snapshot: Snapshot) -> None:
         """A snapshot replaced the state machines. The entries it covers are not reported to :meth:`applied`."""
         return

@@ -81,6 +81,8 @@ class SnapshotKeeper:
         """The last snapshot that had no room. Its sender repeats the first chunk, which is logged only once."""
         self.copies: Copies | None = None
         """The host of a machine on disk sets this."""
+        self.receiving: Callable[[int, str], None] = lambda index, source: None
+        """Called before a last chunk is stored. From then on, a restart can begin with that snapshot."""
         self._closing = False
         self._again_at = 0
         self.failure: BaseException | None = None
@@ -211,8 +213,14 @@ class SnapshotKeeper:
         if self.copies is not None and is_installing and not part.offset:
             # A machine on disk holds one received copy, which the next would replace. The leader repeats this chunk.
             self._loop.feed(SnapshotUnusable(self._loop.now(), part.snapshot))
+            return
+        self._finishing += part.last
+        try:
+            if part.last:
+                self.receiving(part.snapshot.last_index, part.source)
+        except StorageFull as error:
+            self._received(part, None, error)
         else:
-            self._finishing += part.last
             self.run(partial(self._receive, part), partial(self._received, part))
 
     def _receive(self, part: StoreChunk) -> int | PreparedState | None:

@@ -150,8 +150,6 @@ class StepExecutor:
 
     def _move_chunks(self, actions: Actions) -> None:
         for part in actions.store_chunks:
-            for observer in self.observers if part.last else ():
-                observer.receiving(part.snapshot, part.source)
             self._keeper().store(part)
         for chunk in actions.chunks:
             if chunk.after > self.durable_sequence:

@@ -57,6 +57,8 @@ class Court:
         for observer in (witness, self.judge, self.gate, self.stalls):
             loop.observe(observer)
         if program.compares:
+            assert loop.snapshots is not None
+            loop.snapshots.receiving = repair.expect
             loop.observe(Scans(loop, staging, docket, witness, self.judge, members, network))
         if staging.keeps_files or program.abandons:
             loop.observe(LagWatch(loop))

@@ -345,10 +345,6 @@ class Witness(LoopObserver):
         self._early.clear()
         self._loop.lazy.is_spare = False
 
-    def receiving(self, snapshot: Snapshot, source: str) -> None:
-        if self._program.compares:
-            self._repair.expect(snapshot.last_index, source)
-
     def restored(self, snapshot: Snapshot) -> None:
         if snapshot.last_index > self._docket.read_index:
             self._docket.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)

@@ -9,9 +9,10 @@ import msgspec
 import pytest
 
 from fencepost import ApplyContext, NoLeader, ProposalRejected, ResultLost
+from fencepost.base.errors import StorageFull
 from fencepost.raft.node.apply.verdicts import Keep
 from fencepost.runtime.embedding.applying.envelope import Retention
-from fencepost.runtime.embedding.verdicts import scans
+from fencepost.runtime.embedding.verdicts import repair, scans
 from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
 
 from ....waiting import eventually_async
@@ -125,6 +126,52 @@ async def test_a_copy_is_known_by_its_source_whatever_happens_during_its_install
         await pass_time(15)
         assert "split" in await fleet.findings()
         assert (await fleet.nodes["n4"].read(stock), fleet.copies["n4"]) == ({"tea": 10}, 0)
+
+
+@simulated
+async def test_a_copy_that_is_refused_during_an_install_does_not_hide_the_source_of_the_first(monkeypatch):
+    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
+    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("give")
+        await pass_time(3)
+        await lose_files(fleet, "n3")
+        await fleet.start("n3")
+        hurry = fleet.delay("n3", 20)
+        await eventually_async(lambda: fleet.copies["n3"])
+        hurry()
+        fleet.partition("n3")
+        await fleet.nodes["n1"].propose("give")
+        await pass_time(3)
+        await fleet.nodes["n1"].snapshot()
+        await pass_time(3)
+        fleet.heal()
+        await pass_time(4)
+        await fleet.stop("n1")
+        await pass_time(30)
+        assert (await fleet.stocks(), fleet.copies) == ({"tea": 10}, {"n3": 1})
+        assert fleet.nodes["n3"]._started.server.court.witness.ballot(0).source == "n1"
+
+
+@simulated
+async def test_a_node_without_room_to_record_the_source_waits_with_the_copy(monkeypatch):
+    def full(*arguments):
+        raise StorageFull("full")
+
+    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("give")
+        await pass_time(3)
+        await lose_files(fleet, "n3")
+        fleet.partition("n3")
+        await fleet.start("n3")
+        with monkeypatch.context() as patch:
+            patch.setattr(repair, "write_state", full)
+            fleet.heal()
+            await pass_time(10)
+            assert not fleet.copies
+        await fleet.copied("n3")
+        assert await fleet.stocks() == {"tea": 5}
 
 
 @pytest.mark.parametrize(
