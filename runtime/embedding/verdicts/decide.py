@@ -33,6 +33,8 @@ class Tally(NamedTuple):
     abandoned: Collection[int]
     term_start: int
     scans: Mapping[int, Scan]
+    abandoned_at: int = 0
+    """The index of the latest abandonment. Compaction may have taken its entry out of ``abandoned``."""
 
 
 class Settle(NamedTuple):
@@ -91,13 +93,15 @@ def _without_majority(
     fails_oddly = failed and camps and tally.same_build and tally.compares and not _is_majority(tally, camps[0])
     is_tie = len(camps) > 1 or bool(fails_oddly)
     needs_absent = is_tie or index < tally.term_start
-    if is_tie and tally.same_build:
+    outvoting = _outvoting(tally, index, camps, voted) if is_tie else {}
+    if outvoting and tally.same_build:
+        verdict = Settle(_outcomes(tally, next(iter(outvoting.values())), index, firm=True), True, list(outvoting))
+    elif is_tie and tally.same_build:
         sides = " and on ".join(map(", ".join, filter(None, [*camps, failed])))
-        split = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
-        verdict = _outvoted(tally, index, camps, voted) or split
+        verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
     elif camps:
         # A success prevails over failures, because only a node that has succeeded can give the others its state.
-        camp = max(camps, key=lambda each: (len(_independent(index, each)), tally.leader in each))
+        camp = outvoting or max(camps, key=lambda each: (len(_independent(index, each)), tally.leader in each))
         reference = max(camp.values(), key=lambda each: is_known(each.marks[index]))
         others = {node: each for node, each in tally.ballots.items() if node in tally.awaited and node in voted}
         through = max(index, min(_agreement(tally, index, {"": reference} | others).values()))
@@ -114,9 +118,13 @@ def _without_majority(
 
 def _skipped(tally: Tally) -> Abandoned | None:
     """An entry in ``skip_entries`` that no majority can get past. The operator's word counts even if it is settled."""
+    # An older ballot may be stuck at an entry that the log has abandoned since, and that the leader has forgotten.
+    since = max(tally.abandoned_at, tally.term_start)
     for ballot in tally.ballots.values():
         if (index := ballot.failed_index) and not ballot.error and index not in tally.abandoned:
-            stuck = [node for node, each in tally.ballots.items() if each.failed_index == index]
+            stuck = [
+                node for node, each in tally.ballots.items() if each.failed_index == index and each.read_index >= since
+            ]
             if _is_majority(tally, stuck):
                 return _abandoned([ballot])
     return None
@@ -160,14 +168,17 @@ def _independent(index: int, camp: Mapping[str, Ballot]) -> dict[str, Ballot]:
     return {node: camp[node] for node in by_origin.values()} or dict(camp)
 
 
-def _outvoted(tally: Tally, index: int, camps: list[dict[str, Ballot]], voted: Collection[str]) -> Settle | None:
-    """A majority that includes copies prevails over one voter, if that voter must be the one at fault."""
+def _outvoting(tally: Tally, index: int, camps: list[dict[str, Ballot]], voted: Collection[str]) -> dict[str, Ballot]:
+    """The majority, copies included, from which one voter differs that must be the one at fault. Empty if none."""
     for camp in camps:
-        known = [node for node, each in camp.items() if is_known(each.marks[index])]
-        odd, *more = [node for node in voted if node not in camp]
-        if not more and _is_majority(tally, known) and is_at_fault(odd, known, tally.ballots):
-            return Settle(_outcomes(tally, camp[known[0]], index, firm=True), at_once=True, needed=known)
-    return None
+        known = {node: each for node, each in camp.items() if is_known(each.marks[index])}
+        odd = [node for node in voted if node not in camp]
+        if len(odd) != 1 or not _is_majority(tally, known):
+            continue
+        # Nodes of two builds are not split, so for them the likelier explanation has to do.
+        if is_at_fault(odd[0], known, tally.ballots, if_unsure=not tally.same_build):
+            return known
+    return {}
 
 
 def _agreement(tally: Tally, index: int, ballots: Mapping[str, Ballot]) -> dict[str, int]:

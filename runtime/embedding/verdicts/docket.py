@@ -20,6 +20,8 @@ class Docket:
         self.abandoned: dict[int, Abandoned] = {}
         self.last_abandonment = (0, 0)
         """The highest entry that is abandoned, and the index of that record."""
+        self.abandoned_at = 0
+        """The index of the latest such record, whichever entry it is about."""
         self.scans: dict[int, Scan] = {}
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
@@ -56,7 +58,7 @@ class Docket:
             self.record = record_after(self.record, verdict, entry)
             found.append((entry.index, verdict))
             if isinstance(verdict, Abandoned):
-                self.abandoned[verdict.index] = verdict
+                self.abandoned[verdict.index], self.abandoned_at = verdict, entry.index
                 self.last_abandonment = max(self.last_abandonment, (verdict.index, entry.index))
             elif isinstance(verdict, Scan):
                 self.scans[entry.index] = verdict

@@ -151,6 +151,7 @@ class Judge(LoopObserver):
             abandoned=self._docket.abandoned,
             term_start=raft.term_start_index,
             scans=self._docket.scans,
+            abandoned_at=self._docket.abandoned_at,
         )
 
     def _follow(self, decision: Settle | Abandoned | Split | Wait | None, tally: Tally) -> bool:

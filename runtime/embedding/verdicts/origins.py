@@ -24,18 +24,19 @@ def origin(node: str, ballots: Mapping[str, Ballot]) -> str:
     return min(passed[passed.index(node) :]) if node in passed else node
 
 
-def is_at_fault(odd: str, others: Collection[str], ballots: Mapping[str, Ballot]) -> bool:
-    """Whether no single fault can have reached all the other nodes and spared ``odd``. False if that is not known."""
+def is_at_fault(odd: str, others: Collection[str], ballots: Mapping[str, Ballot], *, if_unsure: bool) -> bool:
+    """Whether no single fault can have reached all the other nodes and spared ``odd``."""
     lines = [_ancestry(node, ballots) for node in others]
     originals = {_State(node, is_replaced=False) for node, each in ballots.items() if not each.source}
     if sum(any(state in line for line in lines) for state in originals) > 1:
         return True
-    if not ballots[odd].source:  # A program whose snapshots are incomplete spoils every copy, and only the copies.
-        return False
     # A fault that all the others have inherited from a state was there before the first of them copied that state.
     # So a node that has copied it later has the fault too, and cannot differ because of it.
     shared, own = set(lines[0]).intersection(*lines), _ancestry(odd, ballots)
-    return bool(shared) and all(own.get(state, 0) > min(line[state] for line in lines) for state in shared)
+    if any(own.get(state, 0) <= min(line[state] for line in lines) for state in shared):
+        return False
+    # The others may share a state of which no ballot tells. And a fault in copying spares a node that is no copy.
+    return True if shared and ballots[odd].source else if_unsure
 
 
 def _ancestry(node: str, ballots: Mapping[str, Ballot]) -> dict[_State, float]:

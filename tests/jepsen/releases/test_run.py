@@ -4,7 +4,7 @@ import pytest
 
 from fencepost.jepsen.rigs.releases.mutants import MUTANTS, catch
 from fencepost.jepsen.rigs.releases.rules import History
-from fencepost.jepsen.rigs.releases.run import run
+from fencepost.jepsen.rigs.releases.run import problem_in, run
 
 
 @pytest.mark.slow
@@ -14,6 +14,12 @@ def test_seed_repeats_its_run():
     run(13, second)
     assert first.payments
     assert (first.payments, first.reads, first.mails) == (second.payments, second.reads, second.mails)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [2700009, 2700072], ids=["entry skipped twice", "altered leader and its copies"])
+def test_seed_that_has_found_a_fault_passes(seed):
+    assert problem_in(seed, History()) == ""
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)

@@ -28,13 +28,13 @@ def verdict(*given, **options):
     return words(decision_of(*given, **options))
 
 
-def decision_of(*given, same_build=True, term_start=5, compares=True):
+def decision_of(*given, same_build=True, term_start=5, compares=True, abandoned_at=0):
     nodes = dict(zip("abcde", given, strict=False))
     ballots = {node: each for node, each in nodes.items() if each}
     awaited, absent = [node for node in ballots if ballots[node].able], nodes.keys() - ballots.keys()
     configuration = Configuration(tuple(nodes))
     tally = Tally("a", configuration, ballots, awaited, (), absent, same_build, compares, 10, (), term_start, {})
-    return decide(tally)
+    return decide(tally._replace(abandoned_at=abandoned_at))
 
 
 def words(decision):
@@ -127,6 +127,19 @@ def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_th
     assert verdict(FAILED, has(X), DOWN, same_build=False) == "record x weakly"
     assert verdict(has(X), has(X_WITH_MORE), BLANK, same_build=False) == "record x"
     assert verdict(has(Y), has(X), WITHOUT_STATE, same_build=False) == "record y weakly"
+
+
+def test_between_two_builds_copies_outweigh_the_leader_only_if_they_have_not_inherited_the_difference():
+    assert verdict(has(Y), copy(X, "a", 1), copy(X, "a", 2), same_build=False) == "record x weakly"
+    assert verdict(has(Y), copy(X, "a", 2), copy(X, "b", 1), same_build=False) == "record x weakly"
+    assert verdict(has(Y), has(X), copy(X, "b", 2), same_build=False) == "record y weakly"
+
+
+@pytest.mark.parametrize("later", ["abandoned_at", "term_start"])
+def test_ballots_from_before_an_abandonment_do_not_abandon_the_entry_again(later):
+    stuck = SKIPS._replace(failed_index=7)
+    assert verdict(BLANK, stuck, stuck, **{later: 10}) == "abandon"
+    assert verdict(BLANK, stuck, stuck, **{later: 11}) is None
 
 
 def test_a_voter_that_is_down_during_a_release_is_awaited_to_break_a_tie():
