@@ -92,7 +92,10 @@ def _without_majority(
     # Nodes of one build that have the same state also fail alike.
     fails_oddly = failed and camps and tally.same_build and tally.compares and not _is_majority(tally, camps[0])
     is_tie = len(camps) > 1 or bool(fails_oddly)
-    needs_absent = is_tie or index < tally.term_start
+    # It also matters if it may return with the entry in ``skip_entries``, and so void a result that was shown.
+    skipping = [node for node in voted if (each := tally.ballots[node]).failed_index == index and not each.error]
+    may_be_skipped = bool(skipping) and _is_majority(tally, [*skipping, *tally.absent])
+    needs_absent = is_tie or may_be_skipped or index < tally.term_start
     outvoting = _outvoting(tally, index, camps, voted) if is_tie else {}
     if outvoting and tally.same_build:
         verdict = Settle(_outcomes(tally, next(iter(outvoting.values())), index, firm=True), True, list(outvoting))
