@@ -93,9 +93,10 @@ def _without_majority(
     fails_oddly = failed and camps and tally.same_build and tally.compares and not _is_majority(tally, camps[0])
     is_tie = len(camps) > 1 or bool(fails_oddly)
     # It also matters if it may return with the entry in ``skip_entries``, and so void a result that was shown.
-    skipping = [node for node in voted if (each := tally.ballots[node]).failed_index == index and not each.error]
-    may_be_skipped = bool(skipping) and _is_majority(tally, [*skipping, *tally.absent])
-    needs_absent = is_tie or may_be_skipped or index < tally.term_start
+    # As in ``_skipped``, one voter that skips the entry is enough, if the rest of the majority is stuck there too.
+    stuck = {node: each for node in voted if (each := tally.ballots[node]).failed_index == index}
+    may_be_skipped = any(not each.error for each in stuck.values()) and _is_majority(tally, [*stuck, *tally.absent])
+    needs_absent = is_tie or (may_be_skipped and bool(camps)) or index < tally.term_start
     outvoting = _outvoting(tally, index, camps, voted) if is_tie else {}
     if outvoting and tally.same_build:
         verdict = Settle(_outcomes(tally, next(iter(outvoting.values())), index, firm=True), True, list(outvoting))

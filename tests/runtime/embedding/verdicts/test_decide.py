@@ -68,6 +68,8 @@ def words(decision):
         ((SKIPS, WITHOUT_STATE, WITHOUT_STATE), None),
         ((has(X), SKIPS, DOWN), "wait, or else record x weakly"),
         ((has(X), has(X), SKIPS, WITHOUT_STATE, DOWN), "record x weakly"),
+        ((has(X), has(X), SKIPS, STOPPED, DOWN), "wait, or else record x weakly"),
+        ((FAILED, SKIPS, WITHOUT_STATE, DOWN, DOWN), "abandon"),
         ((SKIPS._replace(failed_index=7), has(X), has(X)), "tell x"),
         ((SKIPS._replace(failed_index=7), SKIPS._replace(failed_index=7), has(X)), "abandon"),
         ((FAILED, WITHOUT_STATE, WITHOUT_STATE), "abandon"),
