@@ -6,6 +6,7 @@ A cancellation is a row of the outbox table (docs/scheduling.md#cancel). The rel
    arrives there. A scheduled command waits for this step: it starts only after a read that began when it was due.
 2. It *sweeps* the table for the rows with that operation id, which takes a scan and is therefore done for many ids at
    once. A command that is still a row is entered in the log and cancelled, so that it has a record and a follow-up.
+   If a read meets such a row in a lane, that happens at once, before the rows behind it are submitted.
 
 The cancellation is deleted last. After any interruption, the next relay therefore finds it and repeats both steps.
 """

@@ -25,7 +25,7 @@ from .pace import Pace
 from .reused_rows import ReusedRows
 from .rows import command_of, marked, notes_of
 from .settings import as_source
-from .submitter import BatchSubmitter, Submission
+from .submitter import Batch, BatchSubmitter, Outcome, Submission
 from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
 from .window import FEW_LANES, Pause
 
@@ -102,7 +102,7 @@ class Relay:
         self._passes, self._sweeps = Pace(3), Pace(10)
         """A pass over the table costs as much as its slowest read."""
         self._unmarked: set[str] = set()
-        """Lanes with a refused row whose error could not be stored."""
+        """Lanes that wait for the next pass, because of a row that the table does not show as refused."""
         self._undeleted: set[tuple[int, Hashable]] = set()
         """Rows that were committed to the log but could not be deleted from the table.
 
@@ -201,8 +201,7 @@ class Relay:
         await self._deliver(rows, more, read_ns)
         if not rows:
             return 0, False, False
-        cancelled = self._cancellations.notes  # The sweep takes care of the rows with these ids.
-        fresh = [row for row in rows if row[:2] not in self._undeleted and row.operation_id not in cancelled]
+        fresh = await self._without_cancelled([row for row in rows if row[:2] not in self._undeleted])
         if window.waiting:
             fresh = [row for row in fresh if qualified(row.resource, row.lane) not in window.waiting]
         # Scheduled rows have stayed in the table, and no row may overtake one of them in its lane.
@@ -214,11 +213,8 @@ class Relay:
         receipt = self.exchange.receipts(self._table)
         batch = [(row, self._decode(row, receipt(row.id, row.created_s))) for row in others]
         is_noted = await self.exchange.offer(self._table, others, self._in_log())
-        while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
-            if self.stop.cancelled():
-                return 0, False, False
-            await self.exchange.tend(self._table)
-            await asyncio.sleep(RETRY_S / 5)
+        if (outcome := await self._submit(batch, more)) is None:
+            return 0, False, False
         self.progress.relayed += len(outcome.committed)
         self.progress.relayed_ns |= dict.fromkeys((row.resource for row in outcome.committed), self._submitter.now_ns())
         self.progress.errors += len(outcome.refused)
@@ -247,9 +243,35 @@ class Relay:
         taken = (each.command for row, each in batch if row.id in committed and isinstance(each, Submission))
         return len(rows), more, any(command.not_before_ns <= now_ns for command in taken)
 
+    async def _submit(self, batch: Batch, more: bool) -> Outcome | None:
+        """Waits while the cluster takes no rows. Returns None if the relay is stopped meanwhile."""
+        while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:
+            if self.stop.cancelled():
+                return None
+            await self.exchange.tend(self._table)
+            await asyncio.sleep(RETRY_S / 5)
+        return outcome
+
     def _in_log(self) -> set[int]:
         """The ids of the rows that are still in the table, although the log has their commands."""
         return {row_id for row_id, _ in self._undeleted} | self._effect_lost
+
+    async def _without_cancelled(self, rows: list[Row]) -> list[Row]:
+        """The rows that are neither cancelled, nor behind a cancelled row that the log lacks.
+
+        A cancelled row in a lane is not left to the sweep. The database could lose the cancellation before then, and
+        the row would run after the later rows of its lane.
+        """
+        notes, lacking = self._cancellations.notes, list[Row]()
+        if in_lanes := [row for row in rows if row.lane and row.operation_id in notes and not row.is_cancellation]:
+            if await self._submit([], False) is None:  # A halted cluster must not take these rows either.
+                return []
+            lacking, _ = await self._take_cancelled(in_lanes)
+        first = {qualified(row.resource, row.lane): row.id for row in reversed(lacking)}
+        self._unmarked.update(first)
+        if first:
+            rows = [row for row in rows if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
+        return [row for row in rows if row.operation_id not in notes]
 
     async def _without_reused(self, rows: list[Row]) -> list[Row] | None:
         """The rows that are to be submitted. Returns None if some have got new ids, and so must be read again."""
@@ -295,22 +317,30 @@ class Relay:
                 break
             after = rows[-1].id
             requests += [row for row in rows if row.is_cancellation and row.id in self._delivered]
-            commands, done = dict[Row, Command](), list[Row]()
-            for row in [row for row in rows if not row.is_cancellation]:
-                with suppress(CommandInvalid):
-                    if row[:2] not in self._undeleted:
-                        commands[row] = command_of(row)
-                # An invalid row gets no record, but it has to go: a repair would make it run.
-                if row not in commands and row.operation_id in cancellations.notes:
-                    done.append(row)
-            finished -= await self._rename_cancelled(commands)
-            entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
-            finished -= waiting | await self._delete(done + entered)
+            _, unfinished = await self._take_cancelled([row for row in rows if not row.is_cancellation])
+            finished -= unfinished
         finished = await self._on_node(cancellations.honoured, finished)
         finished -= await self._delete([row for row in requests if row.operation_id in finished])
         await self._on_node(cancellations.swept, finished)
         self._sweep_at = time() + max(self._sweeps.rest_s, 0 if len(finished) == len(names) else SURVEY_S)
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
+
+    async def _take_cancelled(self, rows: list[Row]) -> tuple[list[Row], set[str]]:
+        """Enter these rows' commands in the log, cancelled, and delete the rows.
+
+        Returns the valid rows that the log still lacks, and the operation ids that need another sweep.
+        """
+        cancellations, commands, done = self._cancellations, dict[Row, Command](), list[Row]()
+        for row in rows:
+            with suppress(CommandInvalid):
+                if row[:2] not in self._undeleted:
+                    commands[row] = command_of(row)
+            # An invalid row gets no record, but it has to go: a repair would make it run.
+            if row not in commands and row.operation_id in cancellations.notes:
+                done.append(row)
+        valid, unrenamed = set(commands), await self._rename_cancelled(commands)
+        entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
+        return sorted(valid.difference(entered)), unrenamed | waiting | await self._delete(done + entered)
 
     async def _rename_cancelled(self, commands: dict[Row, Command]) -> set[str]:
         """Take out the new rows that have the ids of lost ones. Returns the ids of those that could not be renamed.
@@ -333,7 +363,8 @@ class Relay:
         stamp = await self.exchange.issue(self._table, len(rows)) if rows else None
         deleted = await self.exchange.settle(self._table, rows, [], stamp)
         self._delivered -= deleted
-        self._stranded |= any(row.lane for row in rows)  # Reads may have passed rows that were waiting for these.
+        # Reads may have passed rows that were waiting for these.
+        self._stranded |= any(row.lane for row in rows if row.id in deleted)
         return {row.operation_id for row in rows if row.id not in deleted}
 
     async def cancel(self, operation_id: str, note: str) -> None:

@@ -61,7 +61,7 @@ MUTANTS = (
         "queue.wake(cluster_now)",
     ),
     _mutant("cancellations wait behind other rows", Relay._deliver, "if more or again:", "if again:"),
-    _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"),
+    _mutant("a cancellation is deleted without its command's row", Relay._take_cancelled, "done + entered", "done"),
     _mutant("a cancelled command expires", Deadlines.pump, "not_before_ns > cleared_ns", "index < 0"),
     _mutant(
         "a restored lane runs a command that it has passed", RestoredLanes._heard, "moved_on = True", "moved_on = 0"

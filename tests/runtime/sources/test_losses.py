@@ -19,6 +19,7 @@ from fencepost.outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Redo, Reten
 from fencepost.outbox.state.on_end import OnEnd
 from fencepost.resources.common.outcomes import again, failed
 from fencepost.runtime.sources.cancellations import WAIT_S
+from fencepost.runtime.sources.relay import Relay
 from fencepost.runtime.sources.restoration import Restoration
 
 from .recovering import causes, lose, sql, state, working_shop
@@ -88,6 +89,60 @@ def test_lost_cancellation_is_listed_and_one_that_came_back_is_not(shop):
     shop.put_database(saved)
     shop.work()
     assert shop.losses() == [("cancellation", "gone")]
+
+
+@pytest.mark.parametrize(
+    ("is_reused", "sent", "losses"),
+    [(False, ["earlier", "later"], [("cancellation", "unwanted")]), (True, ["earlier", "unwanted", "later"], [])],
+)
+def test_lane_keeps_its_order_if_a_cancellation_is_lost_before_the_sweep(shop, monkeypatch, is_reused, sent, losses):
+    if is_reused:
+        lose(shop, "unwanted", resource="cards")
+        shop.call("cluster.accept", take_new_rows=True)
+    for name, lane in {"earlier": "ada", "unwanted": "ada", "later": "ada", "other": "bob"}.items():
+        shop.order(name, "mail", lane=lane)
+    saved = shop.save_database()
+    shop.database.cancel("unwanted", in_time=True)
+    with monkeypatch.context() as no_sweep:
+        no_sweep.setattr(Relay, "sweep", lambda _: asyncio.sleep(0))
+        shop.work()
+        assert set(shop.executions()) >= {"earlier", "other"}
+        shop.kill("n1")
+    shop.put_database(saved)
+    shop.work()
+    effects = shop.resources["mail"].store.effects
+    assert ([name.partition("~")[0] for _, name in effects if name != "other"], shop.losses()) == (sent, losses)
+
+
+def test_cancelled_row_does_not_hold_its_lane_while_the_table_has_a_backlog(shop):
+    shop.order("unwanted", "mail")
+    shop.database.cancel("unwanted", in_time=True)
+    shop.order("later", "mail")
+    for number in range(60):
+        shop.order(f"bulk-{number}", lane="")
+    shop.run_until(lambda: "bulk-59" in shop.node("n1").machine.commands)
+    assert (state(shop, "unwanted"), "later" in shop.node("n1").machine.commands) == ("cancelled", True)
+
+
+def test_log_that_a_resource_has_halted_takes_no_cancelled_row(shop):
+    shop.order("unfinished", lane="", in_s=100)
+    shop.work()
+    log, source = shop.save_log(), shop.database.backup()
+    for name in ("second", "third"):
+        shop.kill("n1")
+        shop.order(name)
+        shop.work()
+    shop.put_log(log)
+    shop.database.restore(source)
+    shop.resources["db"].go_down()  # The relay begins before the halt.
+    shop.work(8)
+    shop.resources["db"].come_up()
+    shop.work(8)
+    shop.order("unwanted", "mail")
+    shop.database.cancel("unwanted", in_time=True)
+    shop.work()
+    assert ("db", "disagreement") in causes(shop)
+    assert shop.database.operation_ids() == ["unwanted", "unwanted"]
 
 
 def test_redo_leaves_out_the_work_of_lost_rows_unless_it_is_named(shop):
