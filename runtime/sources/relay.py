@@ -201,7 +201,8 @@ class Relay:
         await self._deliver(rows, more, read_ns)
         if not rows:
             return 0, False, False
-        fresh = await self._without_cancelled([row for row in rows if row[:2] not in self._undeleted])
+        if (fresh := await self._without_cancelled([row for row in rows if row[:2] not in self._undeleted])) is None:
+            return len(rows), True, False
         if window.waiting:
             fresh = [row for row in fresh if qualified(row.resource, row.lane) not in window.waiting]
         # Scheduled rows have stayed in the table, and no row may overtake one of them in its lane.
@@ -256,22 +257,27 @@ class Relay:
         """The ids of the rows that are still in the table, although the log has their commands."""
         return {row_id for row_id, _ in self._undeleted} | self._effect_lost
 
-    async def _without_cancelled(self, rows: list[Row]) -> list[Row]:
-        """The rows that are neither cancelled, nor behind a cancelled row that the log lacks.
+    async def _without_cancelled(self, rows: list[Row]) -> list[Row] | None:
+        """The rows that are not cancelled. Returns None if some have got new ids, and so must be read again.
 
         A cancelled row in a lane is not left to the sweep. The database could lose the cancellation before then, and
         the row would run after the later rows of its lane.
         """
-        notes, lacking = self._cancellations.notes, list[Row]()
-        if in_lanes := [row for row in rows if row.lane and row.operation_id in notes and not row.is_cancellation]:
-            if await self._submit([], False) is None:  # A halted cluster must not take these rows either.
-                return []
-            lacking, _ = await self._take_cancelled(in_lanes)
-        first = {qualified(row.resource, row.lane): row.id for row in reversed(lacking)}
+        notes = self._cancellations.notes
+        cancelled = [row for row in rows if row.operation_id in notes and not row.is_cancellation]
+        rows = [row for row in rows if row.operation_id not in notes]
+        if not any(row.lane for row in cancelled):
+            return rows
+        if await self._submit([], False) is None:  # A halted cluster must not take these rows either.
+            return []
+        lacking, unfinished = await self._take_cancelled(cancelled)
+        if any(row.operation_id not in unfinished for row in lacking):
+            self._rewind()
+            return None
+        # These rows are locked, or need a higher feature level. The rows behind them wait for the next pass.
+        first = {qualified(row.resource, row.lane): row.id for row in reversed(lacking) if row.lane}
         self._unmarked.update(first)
-        if first:
-            rows = [row for row in rows if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
-        return [row for row in rows if row.operation_id not in notes]
+        return [row for row in rows if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
 
     async def _without_reused(self, rows: list[Row]) -> list[Row] | None:
         """The rows that are to be submitted. Returns None if some have got new ids, and so must be read again."""
@@ -328,7 +334,8 @@ class Relay:
     async def _take_cancelled(self, rows: list[Row]) -> tuple[list[Row], set[str]]:
         """Enter these rows' commands in the log, cancelled, and delete the rows.
 
-        Returns the valid rows that the log still lacks, and the operation ids that need another sweep.
+        Returns the rows that cannot be entered yet, and the operation ids that need another sweep. A row that has
+        got a new id is among those rows, but its old id is not among those ids.
         """
         cancellations, commands, done = self._cancellations, dict[Row, Command](), list[Row]()
         for row in rows:
@@ -338,9 +345,10 @@ class Relay:
             # An invalid row gets no record, but it has to go: a repair would make it run.
             if row not in commands and row.operation_id in cancellations.notes:
                 done.append(row)
-        valid, unrenamed = set(commands), await self._rename_cancelled(commands)
+        valid, unrenamed = list(commands), await self._rename_cancelled(commands)
         entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
-        return sorted(valid.difference(entered)), unrenamed | waiting | await self._delete(done + entered)
+        lacking = [row for row in valid if row not in commands or row.operation_id in waiting]
+        return lacking, unrenamed | waiting | await self._delete(done + entered)
 
     async def _rename_cancelled(self, commands: dict[Row, Command]) -> set[str]:
         """Take out the new rows that have the ids of lost ones. Returns the ids of those that could not be renamed.

@@ -114,14 +114,19 @@ def test_lane_keeps_its_order_if_a_cancellation_is_lost_before_the_sweep(shop, m
     assert ([name.partition("~")[0] for _, name in effects if name != "other"], shop.losses()) == (sent, losses)
 
 
-def test_cancelled_row_does_not_hold_its_lane_while_the_table_has_a_backlog(shop):
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_cancelled_row_does_not_hold_its_lane_while_the_table_has_a_backlog(shop, is_reused):
+    if is_reused:
+        lose(shop, "unwanted", resource="cards")
+        shop.call("cluster.accept", take_new_rows=True)
     shop.order("unwanted", "mail")
     shop.database.cancel("unwanted", in_time=True)
     shop.order("later", "mail")
     for number in range(60):
         shop.order(f"bulk-{number}", lane="")
     shop.run_until(lambda: "bulk-59" in shop.node("n1").machine.commands)
-    assert (state(shop, "unwanted"), "later" in shop.node("n1").machine.commands) == ("cancelled", True)
+    name = "unwanted~reused-2" if is_reused else "unwanted"
+    assert (state(shop, name), "later" in shop.node("n1").machine.commands) == ("cancelled", True)
 
 
 def test_log_that_a_resource_has_halted_takes_no_cancelled_row(shop):
