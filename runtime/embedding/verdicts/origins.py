@@ -33,10 +33,17 @@ def is_at_fault(odd: str, others: Collection[str], ballots: Mapping[str, Ballot]
     # A fault that all the others have inherited from a state was there before the first of them copied that state.
     # So a node that has copied it later has the fault too, and cannot differ because of it.
     shared, own = set(lines[0]).intersection(*lines), _ancestry(odd, ballots)
-    if any(own.get(state, 0) <= min(line[state] for line in lines) for state in shared):
+    # Beyond the nearest state that ``odd`` has in common with one of them, those two have inherited the same faults.
+    beyond = [state for state in own if any(state in line for line in lines)][1:] if _are_ordered(ballots) else []
+    if any(own.get(state, 0) <= min(line[state] for line in lines) for state in shared.difference(beyond)):
         return False
     # The others may share a state of which no ballot tells. And a fault in copying spares a node that is no copy.
     return True if shared and ballots[odd].source else if_unsure
+
+
+def _are_ordered(ballots: Mapping[str, Ballot]) -> bool:
+    """False if a node gave a copy at the index of its own. It may then have given the state that it had before."""
+    return all(each.copied_at != ballots[each.source].copied_at for each in ballots.values() if each.source in ballots)
 
 
 def _ancestry(node: str, ballots: Mapping[str, Ballot]) -> dict[_State, float]:

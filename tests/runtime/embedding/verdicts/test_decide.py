@@ -110,8 +110,10 @@ def copy(mark, source, index):
         ((has(X), copy(X, "a", 1), copy(Y, "a", 2)), "tell x"),
         ((has(X), copy(X, "a", 2), copy(Y, "a", 1)), "split"),
         ((has(X), copy(X, "a", 1), copy(Y, "a", 1)), "split"),
-        ((has(X), copy(X, "a", 1), copy(Y, "b", 2)), "split"),
         ((has(Y), copy(X, "a", 1), copy(X, "a", 2)), "split"),
+        # It would also be in a copy of a copy, unless the node in between may have given its earlier state.
+        ((has(X), copy(X, "a", 1), copy(Y, "b", 2)), "tell x"),
+        ((has(X), copy(X, "a", 1), copy(Y, "b", 1)), "split"),
         # A source that has replaced its state says nothing about the copies that it gave before.
         ((copy(Y, "e", 4), copy(X, "a", 1), copy(X, "a", 2), copy(X, "a", 3), DOWN), "wait, or else split"),
     ],
@@ -125,6 +127,12 @@ def test_after_two_rounds_of_copies_only_the_earliest_copy_cannot_be_outvoted(al
     copies = {"a": ("b", 5), "b": ("e", 3), "c": ("e", 1), "d": ("e", 2), "e": ("b", 4)}
     ballots = [copy(Y if node == altered else X, *each) for node, each in copies.items()]
     assert verdict(*ballots) == ("split" if altered == "c" else "tell x")
+
+
+@pytest.mark.parametrize("altered", "abcde")
+def test_the_earliest_copy_is_outvoted_once_others_have_copied_it(altered):
+    copies = {"a": ("b", 5), "b": ("e", 1), "c": ("e", 3), "d": ("e", 2), "e": ("b", 5)}
+    assert verdict(*(copy(Y if node == altered else X, *each) for node, each in copies.items())) == "tell x"
 
 
 def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_their_results():
