@@ -270,11 +270,11 @@ class Relay:
             return rows
         if await self._submit([], False) is None:  # A halted cluster must not take these rows either.
             return []
-        lacking, unfinished = await self._take_cancelled(cancelled)
-        if any(row.operation_id not in unfinished for row in lacking):
+        lacking, _ = await self._take_cancelled(cancelled)
+        if lacking is None:
             self._rewind()
             return None
-        # These rows are locked, or need a higher feature level. The rows behind them wait for the next pass.
+        # These rows are locked, need a higher feature level, or will be refused. The rows behind them wait.
         first = {qualified(row.resource, row.lane): row.id for row in reversed(lacking) if row.lane}
         self._unmarked.update(first)
         return [row for row in rows if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
@@ -331,11 +331,11 @@ class Relay:
         self._sweep_at = time() + max(self._sweeps.rest_s, 0 if len(finished) == len(names) else SURVEY_S)
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
 
-    async def _take_cancelled(self, rows: list[Row]) -> tuple[list[Row], set[str]]:
+    async def _take_cancelled(self, rows: list[Row]) -> tuple[list[Row] | None, set[str]]:
         """Enter these rows' commands in the log, cancelled, and delete the rows.
 
-        Returns the rows that cannot be entered yet, and the operation ids that need another sweep. A row that has
-        got a new id is among those rows, but its old id is not among those ids.
+        Returns the valid rows that the log still lacks, or None if some have got new ids. Also returns the operation
+        ids that need another sweep.
         """
         cancellations, commands, done = self._cancellations, dict[Row, Command](), list[Row]()
         for row in rows:
@@ -345,9 +345,10 @@ class Relay:
             # An invalid row gets no record, but it has to go: a repair would make it run.
             if row not in commands and row.operation_id in cancellations.notes:
                 done.append(row)
-        valid, unrenamed = list(commands), await self._rename_cancelled(commands)
+        valid, unrenamed = set(commands), await self._rename_cancelled(commands)
         entered, waiting = await self._on_node(cancellations.enter, commands, self.exchange.receipts(self._table))
-        lacking = [row for row in valid if row not in commands or row.operation_id in waiting]
+        has_new_ids = any(row.operation_id not in unrenamed for row in valid.difference(commands))
+        lacking = None if has_new_ids else sorted(valid.difference(entered))
         return lacking, unrenamed | waiting | await self._delete(done + entered)
 
     async def _rename_cancelled(self, commands: dict[Row, Command]) -> set[str]:

@@ -129,6 +129,14 @@ def test_cancelled_row_does_not_hold_its_lane_while_the_table_has_a_backlog(shop
     assert (state(shop, name), "later" in shop.node("n1").machine.commands) == ("cancelled", True)
 
 
+def test_cancelled_row_that_is_refused_holds_its_lane(shop):
+    shop.order("first", "mail")
+    shop.database.cancel("first", in_time=False)
+    shop.order("later", "mail")
+    shop.work(8)
+    assert (shop.refused(), shop.executions()) == ({"first": "OPERATION_ID_REUSED"}, {"first": 1})
+
+
 def test_log_that_a_resource_has_halted_takes_no_cancelled_row(shop):
     shop.order("unfinished", lane="", in_s=100)
     shop.work()
