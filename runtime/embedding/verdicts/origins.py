@@ -42,8 +42,9 @@ def is_at_fault(odd: str, others: Collection[str], ballots: Mapping[str, Ballot]
 
 
 def _are_ordered(ballots: Mapping[str, Ballot]) -> bool:
-    """False if a node gave a copy at the index of its own. It may then have given the state that it had before."""
-    return all(each.copied_at != ballots[each.source].copied_at for each in ballots.values() if each.source in ballots)
+    """Whether the ballots tell for each copy if its source gave it before or after taking a copy itself."""
+    copies = [each for each in ballots.values() if each.source]
+    return all(each.source in ballots and each.copied_at != ballots[each.source].copied_at for each in copies)
 
 
 def _ancestry(node: str, ballots: Mapping[str, Ballot]) -> dict[_State, float]:

@@ -114,6 +114,8 @@ def copy(mark, source, index):
         # It would also be in a copy of a copy, unless the node in between may have given its earlier state.
         ((has(X), copy(X, "a", 1), copy(Y, "b", 2)), "tell x"),
         ((has(X), copy(X, "a", 1), copy(Y, "b", 1)), "split"),
+        # Without its ballot, the states that a source had before and after a copy cannot be told apart.
+        ((copy(X, "e", 1), copy(X, "a", 3), copy(X, "e", 5), copy(Y, "a", 2), DOWN), "wait, or else split"),
         # A source that has replaced its state says nothing about the copies that it gave before.
         ((copy(Y, "e", 4), copy(X, "a", 1), copy(X, "a", 2), copy(X, "a", 3), DOWN), "wait, or else split"),
     ],
