@@ -15,6 +15,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence, Set
 from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from ....base.errors import CheckFailed
@@ -200,8 +201,8 @@ class Mistakes:
             self._note(f"alter {node}")
             self._clients.may_write.clear()
             programs.kill(*restarted)
-            with closing(sqlite3.connect(programs.state_folder(node) / store.FILE)) as db, db:
-                db.execute(_ALTERATIONS[row])
+            # The node may hold the write lock until it hears from its peers, whose messages pass through this loop.
+            await asyncio.to_thread(_execute, programs.state_folder(node) / store.FILE, _ALTERATIONS[row])
             if restarted:  # Without the checksums of its pages, only the scan can find the row.
                 (programs.state_folder(node) / f"{store.FILE}-sums").unlink(missing_ok=True)
                 await programs.launch(node)
@@ -264,3 +265,8 @@ class Mistakes:
 
         async with self._programs.client() as client:
             await until(seen, within_s=WITHIN_S, what=what)
+
+
+def _execute(file: Path, statement: str) -> None:
+    with closing(sqlite3.connect(file, timeout=WITHIN_S)) as db, db:
+        db.execute(statement)
