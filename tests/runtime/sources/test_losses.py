@@ -130,9 +130,12 @@ def test_cancelled_row_does_not_hold_its_lane_while_the_table_has_a_backlog(shop
 
 
 def test_cancelled_row_that_is_refused_holds_its_lane(shop):
+    shop.kill("n1")  # The next relay reads batches of three rows.
+    shop.database.batch_rows = 3
     shop.order("first", "mail")
     shop.database.cancel("first", in_time=False)
-    shop.order("later", "mail")
+    for number in range(10):  # These fill more than one batch.
+        shop.order(f"later-{number}", "mail")
     shop.work(8)
     assert (shop.refused(), shop.executions()) == ({"first": "OPERATION_ID_REUSED"}, {"first": 1})
 
