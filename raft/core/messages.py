@@ -201,6 +201,8 @@ class Ballot(NamedTuple):
     """Whether the sender's program reads its state or waits for it."""
     inherits: bool = False
     """Whether another build than ``build`` has computed the first of ``marks``."""
+    is_edited: bool = False
+    """Whether another program may have written to the sender's files since the last scan."""
 
     @property
     def term(self) -> int:

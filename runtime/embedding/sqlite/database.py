@@ -70,7 +70,9 @@ class Database:
             [(page_bytes,)] = self.writer.own("PRAGMA page_size").fetchall()
             self._sums = PageSums(path, self._file, self._wal, page_bytes)
             self.inspector = Inspector(path, self._sums, on_connect, suspicions or Suspicions())
+            has_sums = files.sums_of(path).exists()  # Outdated ones say nothing, because a crash can leave them.
             self.inspector.open(self.writer, self._checkpoint)
+            self._data_version = self._read_data_version() if has_sums else None
             stack.callback(self._last_checkpoint)
             self._opened = stack.pop_all()
 
@@ -93,6 +95,16 @@ class Database:
         if not (os.fstat(self._file).st_nlink and os.fstat(self._wal).st_nlink):
             raise damaged(self._path, "it or its -wal file was deleted while the node ran")
         fdatasync(self._wal)
+
+    def notice_edit(self) -> bool:
+        """Whether another program may have written since the last call. Deleted checksums suggest that too."""
+        before, self._data_version = self._data_version, self._read_data_version()
+        return before != self._data_version
+
+    def _read_data_version(self) -> int:
+        """SQLite changes this number when another connection has committed or has emptied the WAL."""
+        [(version,)] = self.writer.own("PRAGMA data_version -- internal").fetchall()
+        return int(version)
 
     @contextmanager
     def view(self) -> Iterator[Connection]:

@@ -26,6 +26,8 @@ def origin(node: str, ballots: Mapping[str, Ballot]) -> str:
 
 def is_at_fault(odd: str, others: Collection[str], ballots: Mapping[str, Ballot], *, if_unsure: bool) -> bool:
     """Whether no single fault can have reached all the other nodes and spared ``odd``."""
+    if ballots[odd].is_edited and not any(ballots[node].is_edited for node in others):
+        return True
     lines = [_ancestry(node, ballots) for node in others]
     originals = {_State(node, is_replaced=False) for node, each in ballots.items() if not each.source}
     if sum(any(state in line for line in lines) for state in originals) > 1:

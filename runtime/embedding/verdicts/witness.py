@@ -53,6 +53,8 @@ class Witness(LoopObserver):
         self._settled = docket.record.settled
         self._told = self._needs_reading = self._vote_at = self._weak_through = 0
         self._owes_vote = False
+        self._first_new = loop.raft.log.last_index + 1
+        """A scan before this index may have seen the files before this process opened them."""
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
         self.last_command = 0
@@ -63,7 +65,7 @@ class Witness(LoopObserver):
 
     def _begin(self, index: int) -> None:
         self._from = self._marks_after = index
-        self._inherited = 0
+        self._inherited = self._edited_at = 0
         self._marks: Marks = {}
         """This node's own, from ``_marks_after`` on. Those that the log has recorded are dropped."""
         self._unsettled: deque[tuple[int, int]] = deque()
@@ -110,6 +112,8 @@ class Witness(LoopObserver):
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
         self._inherited = max(self._inherited, batch.inherited)
+        if batch.is_edited:
+            self._edited_at = max(first, self._first_new)
         if batch.results:
             self.last_command = batch.last_index
         if batch.scanned is not None:
@@ -251,6 +255,7 @@ class Witness(LoopObserver):
         # If a command gives another outcome on each fresh copy, then the program is not deterministic.
         repeats = index not in scans and self._repair.standing.copies >= COPIES_MAX
         doubts = not known.firm and self._loop.raft.is_voter and index not in self._docket.abandoned
+        doubts &= not self._is_edited()
         # Another build can explain another outcome. It cannot explain other rows after the same outcomes.
         self.give_way(index, difference, disputes=(same_build or index in scans) and (repeats or doubts))
 
@@ -313,6 +318,7 @@ class Witness(LoopObserver):
             disputes=standing.disputes,
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             inherits=bool(marks) and next(iter(marks)) <= self._inherited,
+            is_edited=self._is_edited(),
         )
 
     def is_firm_since(self, index: int) -> bool:
@@ -321,6 +327,10 @@ class Witness(LoopObserver):
     def _source(self) -> str:
         standing = self._repair.standing
         return standing.source if standing.copied_at >= self._docket.record.compared_index else ""
+
+    def _is_edited(self) -> bool:
+        """Before the first scan this says nothing, because no file of an older release has checksums."""
+        return 0 < self._docket.record.compared_index < self._edited_at
 
     def _vote(self) -> None:
         raft = self._loop.raft

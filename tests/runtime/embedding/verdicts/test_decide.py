@@ -111,7 +111,11 @@ def copy(mark, source, index):
         ((has(X), copy(X, "a", 2), copy(Y, "a", 1)), "split"),
         ((has(X), copy(X, "a", 1), copy(Y, "a", 1)), "split"),
         ((has(Y), copy(X, "a", 1), copy(X, "a", 2)), "split"),
-        # It would also be in a copy of a copy, unless the node in between may have given its earlier state.
+        # An edit of a node's file is the one fault, unless the majority has one too.
+        ((has(Y, is_edited=True), copy(X, "a", 1), copy(X, "a", 2)), "tell x"),
+        ((has(X, is_edited=True), copy(X, "a", 1), has(Y, is_edited=True)), "split"),
+        ((has(X), has(Y, is_edited=True), WITHOUT_STATE), "split"),
+        # A fault would also be in a copy of a copy, unless the node in between may have given its earlier state.
         ((has(X), copy(X, "a", 1), copy(Y, "b", 2)), "tell x"),
         ((has(X), copy(X, "a", 1), copy(Y, "b", 1)), "split"),
         # Without its ballot, the states that a source had before and after a copy cannot be told apart.

@@ -204,6 +204,70 @@ async def test_an_altered_node_is_healed_although_no_scan_has_confirmed_the_late
         assert await fleet.stocks() == {"tea": tea + 5}
 
 
+async def copy_to_both_followers(fleet, monkeypatch):
+    """After one scan, no other confirms the copies. No ancestry can then show that n1 or n2 is at fault."""
+    await fleet.transfer_leadership("n1")
+    await fleet.nodes["n1"].propose("give")
+    await pass_time(5)
+    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
+    for name in ("n2", "n3"):
+        await fleet.nodes["n1"].propose("look")
+        await pass_time(3)
+        await lose_files(fleet, name)
+        await fleet.start(name)
+        await fleet.copied(name)
+    await pass_time(3)
+    fleet.copies.clear()
+
+
+@pytest.mark.parametrize("state", ["running", "stopped", "absent"])
+@pytest.mark.parametrize("edited", ["n1", "n2"])
+@simulated
+async def test_a_node_that_knows_of_an_edit_gives_way_to_unconfirmed_copies(monkeypatch, edited, state):
+    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
+        await copy_to_both_followers(fleet, monkeypatch)
+        if state != "running":
+            await fleet.stop(edited)
+        fleet.alter(edited, ALTER)
+        if state == "stopped":
+            (fleet.folder / f"{edited}.state-sums").unlink()
+            await fleet.start(edited)
+        assert (await fleet.nodes["n3"].propose("give", id="a")).result == 10
+        if state == "absent":  # It then differs from an outcome that no independent majority has settled.
+            (fleet.folder / f"{edited}.state-sums").unlink()
+            await fleet.start(edited)
+        await pass_time(15)
+        assert (await fleet.findings(), fleet.copies) == ({}, {edited: 1})
+        assert await fleet.stocks() == {"tea": 10}
+
+
+@pytest.mark.parametrize("is_scanned", [False, True])
+@simulated
+async def test_missing_checksums_say_nothing_before_the_first_scan_or_after_the_next(monkeypatch, is_scanned):
+    if not is_scanned:
+        monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
+    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("give")
+        await pass_time(5)
+        await fleet.stop("n2")
+        (fleet.folder / "n2.state-sums").unlink()
+        await fleet.start("n2")
+        await fleet.nodes["n1"].propose("look")
+        await pass_time(5)
+        monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
+        await lose_files(fleet, "n3")
+        fleet.partition("n2")
+        fleet.alter("n1", ALTER)
+        await fleet.start("n3")
+        await fleet.copied("n3")
+        await fleet.nodes["n1"].propose("give", id="a")
+        fleet.heal()
+        await pass_time(15)
+        assert "split" in await fleet.findings()
+        assert (await fleet.nodes["n2"].read(stock), fleet.copies["n2"]) == ({"tea": 10}, 0)
+
+
 @pytest.mark.parametrize("down", [(), ("n3",)])
 @simulated
 async def test_a_program_that_stores_chance_keeps_running_and_is_reported(down):
