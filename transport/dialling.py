@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from ..base.errors import FencepostError, FrameInvalid, TransportError
 from ..base.forks import withhold
+from ..base.sockets import handing_over
 from .address import Resolver, format_address, parse_address
 from .connection import FramedConnection
 from .tls.credentials import Credentials
@@ -102,7 +103,8 @@ async def _connect(
     if local is None:
         transport, _ = await loop.create_connection(lambda: layer or connection, host, port)
     else:
-        transport, _ = await loop.create_unix_connection(lambda: layer or connection, sock=local)
+        with handing_over(local):
+            transport, _ = await loop.create_unix_connection(lambda: layer or connection, sock=local)
     try:
         await connection.ready
     except BaseException:  # Also on timeout or cancellation: the socket must not outlive the attempt.

@@ -9,6 +9,7 @@ import time
 from collections import deque
 
 from ....base.errors import ConfigurationError
+from ....base.sockets import handing_over
 from ..tls import ClientTls
 from .addresses import Addresses
 from .connection import Connection
@@ -165,12 +166,14 @@ class Pool:
             if time.monotonic() >= self._tls_expires:
                 await self.load_tls()
                 self._tls_expires = time.monotonic() + CERTIFICATES_KEPT_S
-        _, connection = await asyncio.get_running_loop().create_connection(
-            Connection,
-            sock=await start_connection(await self._addresses.get(), happy_eyeballs_delay=NEXT_ADDRESS_S),
-            ssl=(self._context or True) if first.tls else None,
-            server_hostname=first.host.rstrip(".") if first.tls else None,
-        )
+        connected = await start_connection(await self._addresses.get(), happy_eyeballs_delay=NEXT_ADDRESS_S)
+        with handing_over(connected):
+            _, connection = await asyncio.get_running_loop().create_connection(
+                Connection,
+                sock=connected,
+                ssl=(self._context or True) if first.tls else None,
+                server_hostname=first.host.rstrip(".") if first.tls else None,
+            )
         try:
             if self._proxy is not None and self._server.tls:
                 await self._tunnel(connection, self._proxy)
