@@ -294,6 +294,38 @@ def test_a_second_sigterm_does_not_cut_off_a_handler_in_a_worker_of_hypercorn(si
     assert site.results(["held"]) == {"held": ["old code", worker]}
 
 
+HOLD = """
+import pathlib, time, uwsgi
+def hold(*_):
+    pathlib.Path("starting").touch()
+    while not pathlib.Path("signalled").exists():
+        time.sleep(0.02)
+"""
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(
+    ("framework", "options", "holding"),
+    [
+        ("Django", "-w mysite.wsgi --threads 2", "if uwsgi.worker_id(): hold()"),
+        (
+            "Flask",
+            "-w app:app --gevent 9 --gevent-monkey-patch",
+            "import gevent.events; gevent.events.subscribers.append(hold)",
+        ),
+    ],
+    ids=["while Django loads its URLs", "while gevent patches"],
+)
+def test_ctrl_c_ends_a_worker_of_uwsgi_that_is_still_starting(site, framework, options, holding):
+    site.write(framework)
+    append("mail.py", HOLD + holding)
+    with site.served(f"uwsgi {options} --http-socket 127.0.0.1:8000 -M --worker-reload-mercy 600") as server:
+        eventually(Path("starting").exists, within_s=90, what="the worker's start")
+        os.killpg(server.pid, signal.SIGINT)
+        Path("signalled").touch()
+        assert server.wait(timeout=30) == 0
+
+
 # Like Flask-Migrate, the application itself adds the group "db", so Flask loads it before it knows the command.
 COMMANDS = """
 group = flask.cli.AppGroup("db")

@@ -48,7 +48,7 @@ def _patch_ahead_of_uwsgi() -> None:
         import_module("gevent.monkey").patch_all()
 
 
-def _without_signals(start: Callable[[], None]) -> None:
+def _without_signals(work: Callable[[], None]) -> None:
     """Keep the master's signals from the node's threads, which inherit this mask.
 
     A uWSGI worker exits inside its signal handler. Ctrl-C reaches it twice, and the second signal would go to another
@@ -56,7 +56,7 @@ def _without_signals(start: Callable[[], None]) -> None:
     """
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGHUP))
     try:
-        start()
+        work()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -75,6 +75,12 @@ def leave_to_workers(start: Start) -> None:
         try:
             if uwsgi.worker_id():
                 start.run()
+        except KeyboardInterrupt:
+            # uWSGI handles Ctrl-C only after this hook. It would print this exception, and let the worker serve.
+            try:
+                _without_signals(start.stop)
+            finally:
+                os._exit(128 + signal.SIGINT)
         except Exception:
             # uWSGI would print the error and serve without a node. It replaces a worker that exits, which tries again.
             sys.excepthook(*sys.exc_info())
