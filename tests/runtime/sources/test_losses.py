@@ -129,6 +129,25 @@ def test_cancelled_row_does_not_hold_its_lane_while_the_table_has_a_backlog(shop
     assert (state(shop, name), "later" in shop.node("n1").machine.commands) == ("cancelled", True)
 
 
+def test_rows_that_are_read_with_a_renamed_cancelled_row_are_not_overtaken(shop, monkeypatch):
+    lose(shop, "unwanted", resource="cards")
+    shop.call("cluster.accept", take_new_rows=True)
+    shop.kill("n1")  # The next relay reads batches of three rows.
+    shop.database.batch_rows = 3
+    shop.work()
+    later = [f"later-{number}" for number in range(10)]
+    shop.order("unwanted", "mail")
+    for name in later:
+        shop.order(name, "mail", lane="bob")
+    shop.database.cancel("unwanted", in_time=True)
+    with monkeypatch.context() as no_sweep:  # The sweep's deletion would also make the relay read those rows again.
+        no_sweep.setattr(Relay, "sweep", lambda _: asyncio.sleep(0))
+        shop.work()
+    shop.work(8)
+    sent = [name for _, name in shop.resources["mail"].store.effects]
+    assert (state(shop, "unwanted~reused-2"), sent) == ("cancelled", later)
+
+
 def test_cancelled_row_that_is_refused_holds_its_lane(shop):
     shop.kill("n1")  # The next relay reads batches of three rows.
     shop.database.batch_rows = 3
