@@ -294,36 +294,41 @@ def test_a_second_sigterm_does_not_cut_off_a_handler_in_a_worker_of_hypercorn(si
     assert site.results(["held"]) == {"held": ["old code", worker]}
 
 
+# The worker stays in the hook that starts its node until the master's signal has reached it.
 HOLD = """
-import pathlib, time, uwsgi
+import pathlib, signal, time, uwsgi
+from fencepost.runtime.application import hosts
+
 def hold(*_):
     pathlib.Path("starting").touch()
-    while not pathlib.Path("signalled").exists():
+    while not signal.sigpending():
         time.sleep(0.02)
+
+uwsgi.atexit = lambda: uwsgi.worker_id() and pathlib.Path("own-hook").touch()
 """
+BEFORE_THE_NODE = "hosts.load_django_urls = hold"
+IN_THE_PATCHES = "import gevent.events; gevent.events.subscribers.append(hold)"
 
 
 @pytest.mark.endure
 @pytest.mark.parametrize(
-    ("framework", "options", "holding"),
+    ("options", "holding", "stop"),
     [
-        ("Django", "-w mysite.wsgi --threads 2", "if uwsgi.worker_id(): hold()"),
-        (
-            "Flask",
-            "-w app:app --gevent 9 --gevent-monkey-patch",
-            "import gevent.events; gevent.events.subscribers.append(hold)",
-        ),
+        ("--threads 2", BEFORE_THE_NODE, signal.SIGINT),
+        ("--threads 2", BEFORE_THE_NODE, signal.SIGTERM),
+        ("--gevent 9 --gevent-monkey-patch", IN_THE_PATCHES, signal.SIGINT),
     ],
-    ids=["while Django loads its URLs", "while gevent patches"],
+    ids=["at once", "gracefully", "gevent"],
 )
-def test_ctrl_c_ends_a_worker_of_uwsgi_that_is_still_starting(site, framework, options, holding):
-    site.write(framework)
+def test_a_stop_ends_a_worker_of_uwsgi_that_is_still_starting(site, options, holding, stop):
+    site.write("Flask")
     append("mail.py", HOLD + holding)
-    with site.served(f"uwsgi {options} --http-socket 127.0.0.1:8000 -M --worker-reload-mercy 600") as server:
-        eventually(Path("starting").exists, within_s=90, what="the worker's start")
-        os.killpg(server.pid, signal.SIGINT)
-        Path("signalled").touch()
+    hooks = "--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --hook-master-start 'exec:touch master'"
+    with site.served(f"uwsgi -w app:app --http-socket 127.0.0.1:8000 -M {options} {hooks}") as server:
+        eventually(lambda: Path("starting").exists() and Path("master").exists(), within_s=90, what="the start")
+        server.send_signal(stop)
         assert server.wait(timeout=30) == 0
+    assert Path("own-hook").exists()
 
 
 # Like Flask-Migrate, the application itself adds the group "db", so Flask loads it before it knows the command.

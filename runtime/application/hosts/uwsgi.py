@@ -16,6 +16,8 @@ from .start import Start, leave_to_children
 
 _OFF = (b"false", b"off", b"no", b"0")
 """The values with which a configuration file turns a flag off."""
+_STOP_SIGNALS = {signal.SIGINT, signal.SIGHUP}
+"""The master sends these to end a worker, at once or gracefully."""
 
 
 def running() -> Any:
@@ -54,7 +56,7 @@ def _without_signals(work: Callable[[], None]) -> None:
     A uWSGI worker exits inside its signal handler. Ctrl-C reaches it twice, and the second signal would go to another
     thread, which would end the process while the first still stops the node.
     """
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGHUP))
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
     try:
         work()
     finally:
@@ -72,20 +74,31 @@ def leave_to_workers(start: Start) -> None:
 
     def forked() -> None:
         earlier()
-        try:
-            if uwsgi.worker_id():
-                start.run()
-        except KeyboardInterrupt:
-            # uWSGI handles Ctrl-C only after this hook. It would print this exception, and let the worker serve.
-            try:
-                _without_signals(start.stop)
-            finally:
-                os._exit(128 + signal.SIGINT)
-        except Exception:
-            # uWSGI would print the error and serve without a node. It replaces a worker that exits, which tries again.
-            sys.excepthook(*sys.exc_info())
-            sys.stderr.flush()
-            os._exit(ConfigurationError.exit_code)
+        if uwsgi.worker_id():
+            _without_signals(lambda: _start_worker(start))
 
     uwsgi.post_fork_hook = forked
     leave_to_children(start.data_dir, "uWSGI")
+
+
+def _start_worker(start: Start) -> None:
+    """Run ``start``, and end the worker if that fails or if it was told to stop meanwhile.
+
+    uWSGI sets a worker's signal handlers only after this hook, and merely prints what the hook raises. In both cases
+    the worker would go on to serve.
+    """
+    try:
+        start.run()
+        if not signal.sigpending() & _STOP_SIGNALS:
+            return
+    except KeyboardInterrupt:  # A thread of the application has received the signal.
+        pass
+    except Exception:
+        # The master replaces a worker that exits, and the next one tries again.
+        sys.excepthook(*sys.exc_info())
+        sys.stderr.flush()
+        os._exit(ConfigurationError.exit_code)
+    try:
+        getattr(running(), "atexit", start.stop)()  # This stops every node of the process.
+    finally:
+        os._exit(0)
