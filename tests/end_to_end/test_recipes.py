@@ -301,13 +301,24 @@ from fencepost.runtime.application import hosts
 
 def hold(*_):
     pathlib.Path("starting").touch()
-    while not signal.sigpending():
+    while not signal.sigpending():  # Waiting for the signal itself would consume it.
         time.sleep(0.02)
 
 uwsgi.atexit = lambda: uwsgi.worker_id() and pathlib.Path("own-hook").touch()
 """
 BEFORE_THE_NODE = "hosts.load_django_urls = hold"
 IN_THE_PATCHES = "import gevent.events; gevent.events.subscribers.append(hold)"
+# This thread does not block the signal, so Python raises KeyboardInterrupt in the hook.
+BESIDE_A_THREAD = """
+import threading
+def hold(*_):
+    pathlib.Path("starting").touch()
+    while True:
+        time.sleep(0.02)  # Only the exception ends this loop.
+start_node = uwsgi.post_fork_hook
+uwsgi.post_fork_hook = lambda: (threading.Thread(target=threading.Event().wait, daemon=True).start(), start_node())
+hosts.load_django_urls = hold
+"""
 
 
 @pytest.mark.endure
@@ -317,13 +328,14 @@ IN_THE_PATCHES = "import gevent.events; gevent.events.subscribers.append(hold)"
         ("--threads 2", BEFORE_THE_NODE, signal.SIGINT),
         ("--threads 2", BEFORE_THE_NODE, signal.SIGTERM),
         ("--gevent 9 --gevent-monkey-patch", IN_THE_PATCHES, signal.SIGINT),
+        ("--threads 2", BESIDE_A_THREAD, signal.SIGINT),
     ],
-    ids=["at once", "gracefully", "gevent"],
+    ids=["at once", "gracefully", "gevent", "beside a thread"],
 )
 def test_a_stop_ends_a_worker_of_uwsgi_that_is_still_starting(site, options, holding, stop):
     site.write("Flask")
     append("mail.py", HOLD + holding)
-    hooks = "--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --hook-master-start 'exec:touch master'"
+    hooks = "--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --hook-master-start 'write:master x'"
     with site.served(f"uwsgi -w app:app --http-socket 127.0.0.1:8000 -M {options} {hooks}") as server:
         eventually(lambda: Path("starting").exists() and Path("master").exists(), within_s=90, what="the start")
         server.send_signal(stop)
