@@ -146,7 +146,7 @@ class NodeQueries:
             joint=raft.configuration.is_joint,
             transfer_to="" if raft.transfer is None else raft.transfer.target,
             first_index=raft.log.first_index,
-            snapshot_index=0 if raft.snapshot is None else raft.snapshot.last_index,
+            snapshot_index=raft.stored_snapshot_index,
             snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,
             peers=peers,
             tls=self.tls(),

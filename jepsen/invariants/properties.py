@@ -262,9 +262,9 @@ class Properties(Observer):
             self._committed(node, before)
         for write in actions.persist:
             self._notify("wrote", node, write, before)
-        if raft.snapshot is not node.disk.snapshot:
+        if raft.stored_snapshot is not node.disk.snapshot:
             # The core learns of a snapshot only once it is durable.
-            node.asked.snapshot = node.disk.snapshot = raft.snapshot
+            node.asked.snapshot = node.disk.snapshot = raft.stored_snapshot
         self._notify("stepped", node, before, event, actions)
         if type(event) not in _ROUTINE or actions.reads or actions.take_snapshot is not None:
             self._notify("special", node, before, event, actions)

@@ -41,6 +41,7 @@ def state_of(raft: SimRaft) -> tuple[object, ...]:
         raft.hard_state_sequence,
         raft.failed,
         raft.snapshot,
+        raft.snapshot_ahead,
         raft.incoming,
         raft.transfer,
         raft.uncommitted_bytes,

@@ -226,6 +226,12 @@ class SnapshotReceived(NamedTuple):
     """Otherwise the files of a machine on disk were stored apart from it, so it cannot be sent on."""
 
 
+class SnapshotReached(NamedTuple):
+    """The state machines have applied the log up to ``RaftState.snapshot_ahead``."""
+
+    now: int
+
+
 class SnapshotUnusable(NamedTuple):
     """The incoming snapshot was corrupt or could not be stored, and has been discarded."""
 
@@ -256,6 +262,7 @@ Event = (
     | EntriesRead
     | ChunkStored
     | SnapshotReceived
+    | SnapshotReached
     | SnapshotUnusable
 )
 

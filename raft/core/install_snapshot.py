@@ -27,7 +27,7 @@ from .state import RaftState
 
 def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
     """Start sending a whole snapshot that covers all compacted entries."""
-    snapshot = state.snapshot
+    snapshot = state.stored_snapshot
     if snapshot is None or snapshot.last_index < state.log.previous_index:
         raise AssertionError(f"entries up to {state.log.previous_index} are gone, the newest snapshot is {snapshot}")
     if whole := _begin_transfer(state, progress, state.snapshot_only_index):
@@ -40,8 +40,9 @@ def send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
 
 def _begin_transfer(state: RaftState, progress: Progress, lowest_index: int) -> Snapshot | None:
     """Choose a whole snapshot of ``lowest_index`` or later, if there is one: the newest stored one, or a copy."""
-    snapshot, offer = state.snapshot, state.offer
-    if snapshot is not None and state.snapshot_is_whole and snapshot.last_index >= lowest_index:
+    snapshot, offer = state.stored_snapshot, state.offer
+    is_whole = state.snapshot_is_whole if state.snapshot_ahead is None else state.snapshot_ahead.whole
+    if snapshot is not None and is_whole and snapshot.last_index >= lowest_index:
         progress.become_snapshot(snapshot, state.now)
         return snapshot
     if offer is not None and offer.snapshot.last_index >= lowest_index:
@@ -123,7 +124,7 @@ def ask_for_state(state: RaftState) -> None:
 
 
 def _lowest_of_use(state: RaftState) -> int:
-    return max(state.state_wanted_from, 0 if state.snapshot is None else state.snapshot.last_index)
+    return max(state.state_wanted_from, state.stored_snapshot_index)
 
 
 def _is_needed(state: RaftState, snapshot: Snapshot) -> bool:
@@ -186,15 +187,17 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
     incoming = state.incoming
     if incoming is not None and incoming.snapshot == snapshot:
         state.incoming = None
-    known = state.snapshot
-    if known is not None and snapshot.last_index < known.last_index:
+    if snapshot.last_index < state.stored_snapshot_index:
         pass
     elif state.log.matches(snapshot.last_index, snapshot.last_term):
         # The log already contains the snapshot's last entry, so keep the log (figure 5.3, step 6).
-        state.snapshot, state.snapshot_is_whole = snapshot, event.whole
-        state.rebase_configurations(snapshot)
         if 0 < state.state_wanted_from <= snapshot.last_index <= state.apply_reported:
+            state.adopt_snapshot(snapshot, event.whole)
             state.out.restore, state.state_wanted_from = snapshot, 0
+        else:
+            # The machines go on through the log. Until they arrive, this snapshot must not allow the compaction of
+            # entries that they need, and a machine that has to be rebuilt needs the older snapshot.
+            state.snapshot_ahead = event
         if state.role is not Role.LEADER:  # A leader advances its commit index only by counting replicas.
             state.commit_index = max(state.commit_index, snapshot.last_index)
     elif state.role is not Role.LEADER:
@@ -202,13 +205,19 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
             # Give up the election and install the snapshot anyway. It is now the newest on disk, and if this node kept
             # the older one, it might later try to send a snapshot that was deleted.
             state.become_follower(state.current_term, "", "received a snapshot")
-        state.snapshot, state.snapshot_is_whole, state.state_wanted_from = snapshot, event.whole, 0
         state.reset_log(snapshot)
+        state.adopt_snapshot(snapshot, event.whole)
+        state.state_wanted_from = 0
         state.commit_index = state.apply_reported = snapshot.last_index
         state.applied_bytes = state.labelled_bytes = 0
         state.out.restore = snapshot
     if incoming is not None and incoming.snapshot == snapshot and incoming.source == state.leader:
         _answer_installed(state, incoming.source, snapshot, incoming.sent_at)
+
+
+def snapshot_reached(state: RaftState) -> None:
+    if (ahead := state.snapshot_ahead) is not None:
+        state.adopt_snapshot(ahead.snapshot, ahead.whole)
 
 
 def _answer(state: RaftState, to: str, snapshot: Snapshot, offset: int, sent_at: int) -> None:

@@ -126,6 +126,10 @@ def _check_snapshot(state: RaftState) -> None:
             f"entries up to {state.log.previous_index} are gone, {held} are in a snapshot, "
             f"{state.apply_reported} are applied"
         )
+    if state.snapshot_ahead is not None:
+        ahead = state.snapshot_ahead.snapshot
+        if ahead.last_index < held or not state.log.matches(ahead.last_index, ahead.last_term):
+            raise AssertionError(f"the log does not lead from the snapshot of {held} to {ahead}")
     index = state.configuration_index
     if index >= state.log.window_start:
         entry = state.log.entry(index)

@@ -30,8 +30,7 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
 
 
 def _ask_if_due(state: RaftState) -> None:
-    options, applied = state.options, state.apply_reported
-    newest = 0 if state.snapshot is None else state.snapshot.last_index
+    options, applied, newest = state.options, state.apply_reported, state.stored_snapshot_index
     by_entries = options.snapshot_entries and applied - newest >= options.snapshot_entries
     by_bytes = options.snapshot_bytes and state.applied_bytes >= options.snapshot_bytes
     floor_entries, floor_bytes = state.snapshot_floor
@@ -43,7 +42,7 @@ def _ask_if_due(state: RaftState) -> None:
 def ask_for_snapshot(state: RaftState, *, again: bool = False) -> None:
     if state.snapshot_wanted or state.lacks_state or state.now < state.snapshot_again_at:
         return
-    applied, newest = state.apply_reported, 0 if state.snapshot is None else state.snapshot.last_index
+    applied, newest = state.apply_reported, state.stored_snapshot_index
     # A snapshot must record the configuration. A joining node does not know the initial one, so it cannot take a
     # snapshot until it has applied a configuration entry.
     known = bool(state.configuration_at(applied)[1].voters)
@@ -95,7 +94,7 @@ def is_sending_older_snapshot(state: RaftState) -> bool:
     Only two snapshots are kept, so a third would delete the one being sent. If snapshots were taken faster than they
     can be sent, the follower would never finish one.
     """
-    return any(snapshot != state.snapshot for snapshot in snapshots_in_transfer(state))
+    return any(snapshot != state.stored_snapshot for snapshot in snapshots_in_transfer(state))
 
 
 def label_at(state: RaftState, index: int) -> Snapshot:
@@ -120,11 +119,10 @@ def snapshot_taken(state: RaftState, event: SnapshotTaken) -> None:
         return
     if state.snapshot is not None and snapshot.last_index < state.snapshot.last_index:
         return  # A newer snapshot was received in the meantime.
-    state.snapshot, state.snapshot_is_whole = snapshot, event.whole
+    state.adopt_snapshot(snapshot, event.whole)
     if event.whole and state.whole_wanted:
         # The transfer begins with the follower's next message. No other snapshot may replace this one before that.
         state.whole_wanted, state.snapshot_again_at = False, state.now + state.options.election_timeout
-    state.rebase_configurations(snapshot)
     state.applied_bytes -= state.labelled_bytes
     state.labelled_bytes = 0
     compact(state)

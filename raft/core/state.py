@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from .configuration import Configuration, decode_configuration
 from .entry import Entry, EntryKind, HardState, Snapshot
-from .events import Actions, Persist, Role, RoleChange, Send
+from .events import Actions, Persist, Role, RoleChange, Send, SnapshotReceived
 from .log import OlderEntries, RaftLog
 from .messages import AppendEntries, Message
 from .options import Options
@@ -160,6 +160,8 @@ class RaftState:
 
         self.incoming: Incoming | None = None
         """The snapshot that is being received."""
+        self.snapshot_ahead: SnapshotReceived | None = None
+        """A received snapshot that becomes ``snapshot`` once the state machines have reached it through the log."""
         self.snapshot_wanted = False
         """Whether a snapshot has been requested and is not finished yet."""
         self.snapshot_again_at = 0
@@ -237,9 +239,18 @@ class RaftState:
     # -- reading ----------------------------------------------------------------------------------
 
     @property
+    def stored_snapshot(self) -> Snapshot | None:
+        """The newest snapshot on disk, from which a restart would begin. Only its file is sure to exist."""
+        return self.snapshot if self.snapshot_ahead is None else self.snapshot_ahead.snapshot
+
+    @property
+    def stored_snapshot_index(self) -> int:
+        return 0 if (stored := self.stored_snapshot) is None else stored.last_index
+
+    @property
     def needs_recovery_snapshot(self) -> bool:
         """Whether no snapshot covers ``recovery_index`` yet."""
-        return self.recovery_index > (0 if self.snapshot is None else self.snapshot.last_index)
+        return self.recovery_index > self.stored_snapshot_index
 
     @property
     def snapshot_only_index(self) -> int:
@@ -391,8 +402,11 @@ class RaftState:
         self._open_write()
         self._write_compact_to = self.log.previous_index
 
-    def rebase_configurations(self, snapshot: Snapshot) -> None:
-        """Replace the configurations that the snapshot covers with the snapshot's own."""
+    def adopt_snapshot(self, snapshot: Snapshot, whole: bool) -> None:
+        """Rely on a durable snapshot from now on. Its configuration replaces the ones that it covers."""
+        self.snapshot, self.snapshot_is_whole = snapshot, whole
+        if self.snapshot_ahead is not None and self.snapshot_ahead.snapshot.last_index <= snapshot.last_index:
+            self.snapshot_ahead = None
         later = [known for known in self._configurations if known[0] > snapshot.last_index]
         before = self.configuration
         self._configurations = [(snapshot.configuration_index, snapshot.configuration), *later]

@@ -34,6 +34,7 @@ from .events import (
     Refused,
     Role,
     SnapshotNotTaken,
+    SnapshotReached,
     SnapshotReceived,
     SnapshotTaken,
     SnapshotUnusable,
@@ -171,6 +172,8 @@ class Raft(RaftState):
                 install_snapshot.chunk_stored(self, event)
             case SnapshotReceived():
                 install_snapshot.snapshot_received(self, event)
+            case SnapshotReached():
+                install_snapshot.snapshot_reached(self)
             case SnapshotUnusable():
                 install_snapshot.snapshot_unusable(self, event)
 

@@ -28,6 +28,7 @@ from ..core.events import (
     Receive,
     Refused,
     Role,
+    SnapshotReached,
     SnapshotReceived,
     StepDown,
     StorageFailed,
@@ -420,6 +421,8 @@ class RaftLoop:
         if postponed and not self.lazy.collects(began):
             self.executor.apply_postponed()
         now = self.now()
+        if raft.snapshot_ahead is not None and raft.snapshot_ahead.snapshot.last_index <= self.applier.last_applied:
+            self.executor.execute(step(SnapshotReached(now)))
         if (age_ns := raft.stale_age(now)) is not None:
             self._freshness.note(raft.apply_reported, now - age_ns)
         if now >= self.cluster_time.poll_at:

@@ -94,7 +94,7 @@ class RunningNode:
         loop, keeper = self.server.loop, self.server.snapshots
         index = loop.applier.last_applied
         keeper.forget_failure()
-        while (covered := loop.raft.snapshot.last_index if loop.raft.snapshot else 0) < index:
+        while (covered := loop.raft.stored_snapshot_index) < index:
             self.check()
             if keeper.failure is not None:
                 raise keeper.failure

@@ -105,8 +105,7 @@ def _node(out: _Scrape, node: WiredNode) -> None:
     out.gauge("applied_index", "The last index applied to the state.").add(node.applier.last_applied)
     out.gauge("log_first_index", "The first index in the log.").add(raft.log.first_index)
     out.gauge("log_last_index", "The last index in the log.").add(raft.log.last_index)
-    snapshot = 0 if raft.snapshot is None else raft.snapshot.last_index
-    out.gauge("snapshot_index", "The last index in the newest snapshot, or 0.").add(snapshot)
+    out.gauge("snapshot_index", "The last index in the newest snapshot, or 0.").add(raft.stored_snapshot_index)
     out.gauge("voters", "Voters in the current configuration.").add(len(raft.configuration.voters))
     out.histogram("loop_lag_seconds", "How late the timer of the node's loop fired.").add(loop.lag)
     out.gauge("loop_lag_max_seconds", "The longest loop lag since the node started.").add(loop.longest_lag_ns / 1e9)

@@ -41,7 +41,7 @@ MUTANTS = (
     _mutant(
         "a snapshot is sent without the machine's files",
         install_snapshot._begin_transfer,
-        "and state.snapshot_is_whole and",
+        "and is_whole and",
         "and",
     ),
     _mutant(

@@ -76,7 +76,7 @@ class ApplyBacklog:
         due, staging, raft, applied = self._due, self._staging, self._raft, self._applier.last_applied
         if due is None or staging is None or staging.busy or not staging.limit() <= staging.staged_index == applied:
             return
-        if max(raft.log.window_start - 1, raft.snapshot.last_index if raft.snapshot else 0) <= applied < due.last_index:
+        if max(raft.log.window_start - 1, raft.stored_snapshot_index) <= applied < due.last_index:
             self._due = label_at(raft, applied)
             self._take_due()
 

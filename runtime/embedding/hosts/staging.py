@@ -304,10 +304,8 @@ class Staging(LoopObserver):
                 self.wake()
 
         self._is_tainted = False
-        if index > self.reached_index:  # It was received, and did not have to be installed.
-            return self._replaced(f"the state of {self.applier.name} cannot be rebuilt")
         self.busy, self._loading = True, f"the state of {self.applier.name} is being rebuilt"
-        return self.host.rewind(snapshot, rewound)
+        self.host.rewind(snapshot, rewound)
 
     def _replaced(self, lack: str) -> None:
         if (damage := self.host.damage) is not None:

@@ -11,9 +11,11 @@ from fencepost.raft.core.events import (
     Accepted,
     ChunkStored,
     Role,
+    SnapshotReached,
     SnapshotReceived,
     SnapshotTaken,
     SnapshotUnusable,
+    StateWanted,
     StoreChunk,
 )
 from fencepost.raft.core.messages import (
@@ -23,6 +25,7 @@ from fencepost.raft.core.messages import (
     InstallSnapshotResponse,
     Message,
     RequestVoteResponse,
+    SnapshotWanted,
 )
 from fencepost.raft.core.options import Options
 
@@ -257,7 +260,61 @@ def test_log_that_has_the_snapshots_last_entry_keeps_what_follows() -> None:
     assert received(node, PLAIN) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
     assert (node.raft.log.first_index, node.raft.log.last_index) == (1, 12)
     assert (node.restored, node.writes) == ([], [])
-    assert (node.raft.commit_index, node.applied_to, node.raft.snapshot) == (10, 10, PLAIN)
+    assert (node.raft.commit_index, node.applied_to, node.raft.snapshot) == (10, 10, None)
+    node.step(SnapshotReached(node.now))
+    assert (node.raft.snapshot, node.raft.snapshot_ahead, node.restored) == (PLAIN, None, [])
+
+
+def with_snapshot_ahead(*, whole: bool = True) -> SingleNode:
+    node = behind(*[1] * 9, 3, 3, 3)
+    part(node, 0, b"0123456789", PLAIN)
+    node.step(SnapshotReceived(node.now, PLAIN, whole))
+    return node
+
+
+@pytest.mark.parametrize("whole", [False, True])
+def test_snapshot_that_is_ahead_can_be_sent_on_only_if_it_is_whole(whole: bool) -> None:
+    """The file of the older snapshot may be gone, and the leader's machine may be waiting for that follower."""
+    node = with_snapshot_ahead(whole=whole)
+    node.become_leader()
+    node.receive("n3", SnapshotWanted(node.raft.current_term, 4))
+    assert node.raft.progress["n3"].sending.snapshot == (PLAIN if whole else None)
+    node.step(SnapshotReached(node.now))
+    assert node.raft.snapshot_is_whole is whole
+
+
+@pytest.mark.parametrize(
+    ("event", "other", "wins"),
+    [
+        (SnapshotTaken, label(9, 1), False),
+        (SnapshotTaken, label(10, 3), True),  # Its file has replaced that of the received one.
+        (SnapshotReceived, label(9, 1), False),
+        (SnapshotReceived, label(11, 3), True),
+        (SnapshotReceived, label(20, 3), True),
+    ],
+)
+def test_snapshot_that_is_ahead_gives_way_to_any_but_an_older_one(event, other: Snapshot, wins: bool) -> None:
+    node = with_snapshot_ahead()
+    node.step(event(node.now, other))
+    node.step(SnapshotReached(node.now))
+    assert node.raft.snapshot == (other if wins else PLAIN)
+
+
+def test_node_takes_no_snapshot_of_what_it_has_just_received() -> None:
+    node = behind(*[1] * 9, 3, 3, options=Options(snapshot_entries=5))
+    part(node, 0, b"0123456789", PLAIN)
+    received(node, PLAIN)
+    assert (node.applied_to, node.wanted) == (10, [])
+
+
+def test_node_that_loses_its_state_wants_no_copy_older_than_the_snapshot_that_is_ahead() -> None:
+    node = with_snapshot_ahead()
+    node.step(StateWanted(node.now, 4))
+    node.advance(SECOND // 2)
+    assert SnapshotWanted(3, 10) in node.append(3, (11, 3))
+    part(node, 0, b"0123456789", PLAIN)
+    received(node, PLAIN)
+    assert (node.raft.snapshot, node.raft.snapshot_ahead, node.restored) == (PLAIN, None, [PLAIN])
 
 
 @pytest.mark.scenario("S15", "S18")
@@ -344,10 +401,12 @@ def test_node_elected_during_a_transfer_keeps_its_log_and_commit_index() -> None
     part(node, 0, b"0123456789", PLAIN)
     node.become_leader()
     received(node, PLAIN)
-    assert (node.raft.role, node.raft.commit_index, node.raft.snapshot) == (Role.LEADER, 0, PLAIN)
+    assert (node.raft.role, node.raft.commit_index, node.raft.snapshot) == (Role.LEADER, 0, None)
     assert (node.raft.log.first_index, node.restored) == (1, [])
     node.acknowledge("n2", 11)
     assert (node.raft.commit_index, node.applied_to) == (11, 11)
+    node.step(SnapshotReached(node.now))
+    assert node.raft.snapshot == PLAIN
 
 
 def test_joining_node_learns_the_members_from_a_snapshot_despite_a_matching_log() -> None:
@@ -356,6 +415,7 @@ def test_joining_node_learns_the_members_from_a_snapshot_despite_a_matching_log(
     part(node, 0, b"0123456789", PLAIN)
     received(node, PLAIN)
     assert (node.raft.log.last_index, node.raft.commit_index) == (11, 10)
+    node.step(SnapshotReached(node.now))
     assert node.raft.configuration == Configuration(THREE)
     assert node.configurations == [Configuration(THREE)]
 

@@ -189,6 +189,8 @@ def break_membership_or_snapshot_state(raft: Raft, what: str) -> None:
         case "a follower confirms reads":
             raft.become_follower(3, "", "test")
             raft.pending_reads.append(PendingRead(0, "", 0, [1]))
+        case "a snapshot beyond the log":
+            raft.snapshot_ahead = SnapshotReceived(0, label(99, 3))
         case "a failed leader":
             raft.failed = True
 
@@ -198,6 +200,7 @@ def break_membership_or_snapshot_state(raft: Raft, what: str) -> None:
     [
         ("gone and in no snapshot", "entries up to 2 are gone, 1 are in a snapshot"),
         ("gone and not applied", "1 are applied"),
+        ("a snapshot beyond the log", "the log does not lead from the snapshot"),
         ("another configuration", "the configuration in force is not the entry at 4"),
         ("more stored than there is", "more of a snapshot is stored than there is"),
         ("a peer is forgotten", "instead of the peers"),

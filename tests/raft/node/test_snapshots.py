@@ -10,7 +10,8 @@ from fencepost.base.errors import StorageError, StorageFormatUnknown, StorageFul
 from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.messages import InstallSnapshot
+from fencepost.raft.core.events import CompactLog
+from fencepost.raft.core.messages import AppendEntries, InstallSnapshot
 from fencepost.raft.core.options import Options
 from fencepost.raft.node.runner import Completion
 
@@ -344,6 +345,35 @@ def test_two_received_snapshots_completed_in_one_loop_iteration_are_both_install
         world.heal()
         world.settle()
         world.check_equal()
+
+
+def test_received_snapshot_lets_no_entry_be_compacted_that_a_slow_machine_has_yet_to_apply() -> None:
+    with World(seed=15, options=SMALL) as world:
+        leader = world.active_leader()
+        follower = next(node for node in world.up() if node is not leader)
+        carry, backlog = world.carry, follower.loop.executor.backlog
+
+        def without_commits(source, to, message) -> None:
+            is_hidden = to == follower.name and isinstance(message, AppendEntries)
+            carry(source, to, message._replace(leader_commit=0) if is_hidden else message)
+
+        world.carry = without_commits
+        for _ in range(25):  # This fills several segments, and only whole ones are deleted.
+            world.answer(*world.propose(leader, bytes(10_000)))
+        world.advance(ELECTION_S)
+        label, contents = kept(leader)[-1]
+        backlog._limit = lambda: 5
+        follower.loop.receive(leader.name, InstallSnapshot(leader.raft.current_term, label, 0, contents, 1))
+        world.until(lambda: follower.raft.commit_index == label.last_index)
+        follower.loop.feed(CompactLog(follower.loop.now(), label.last_index))  # A purge asks for this.
+        world.advance(HEARTBEAT_S)
+        del backlog._limit
+        follower.loop.soon(backlog.resume)
+        world.carry = carry
+        world.settle()
+        world.check_equal()
+        assert follower.raft.snapshot == label
+        assert not world.logged("state restored")
 
 
 @pytest.mark.scenario("S36")

@@ -47,7 +47,7 @@ class Script:
     """A fake Raft core that returns prepared outputs, one set per step."""
 
     def __init__(self, *actions: Actions) -> None:
-        self.apply_reported = 0
+        self.apply_reported, self.snapshot_ahead = 0, None
         self.actions = list(actions)
         self.taken: list[Event] = []
         self.node_id, self.options = "n1", OPTIONS

@@ -151,12 +151,17 @@ class DiskHost:
     def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
         """That snapshot is durable, so a crash only repeats this."""
         adopted, self._adopted = self._adopted, (None, Ids())
-        self._run(partial(self._install, snapshot, adopted, is_wrong), done)
+
+        def install() -> str:
+            lack = self._install(snapshot, adopted, is_wrong)
+            self._empty_inbox()
+            return lack
+
+        self._run(install, done)
 
     def _install(self, snapshot: Snapshot | None, prepared: _Prepared, is_wrong: bool) -> str:
         state = self.state
         has_state = snapshot is None or state.adopt(*prepared, partial(self._site.read_snapshot, snapshot), is_wrong)
-        self._empty_inbox()
         if has_state:
             return ""
         how = "behind this node's snapshot" if state.stored.index else "missing"
@@ -168,6 +173,7 @@ class DiskHost:
             self.state.inbox.discard_up_to(self.state.stored.index)
 
     def rewind(self, snapshot: Snapshot | None, done: Callable[[str], None]) -> None:
+        """A copy stays in the inbox, because a newer snapshot may rely on it until the files are synced."""
         last_index = self._site.loop.raft.log.last_index
 
         def rewind() -> str:

@@ -28,6 +28,7 @@ from fencepost.raft.core.events import (
     Receive,
     Refused,
     Send,
+    SnapshotReached,
     SnapshotReceived,
     SnapshotTaken,
     StepDown,
@@ -342,6 +343,8 @@ class Stage:
             actor.snapshot = stored.snapshot
             self._step(name, ChunkStored(self.now, stored.snapshot, stored.snapshot.size_bytes))
             self._step(name, SnapshotReceived(self.now, stored.snapshot))
+        if raft.snapshot_ahead and raft.snapshot_ahead.snapshot.last_index <= raft.apply_reported:
+            self._step(name, SnapshotReached(self.now))
         if not actor.disk_held:
             self._write(actor)
         return actions

@@ -135,6 +135,20 @@ async def test_a_copy_that_no_snapshot_relies_on_is_deleted_at_the_next_start():
 
 
 @simulated
+async def test_a_copy_that_the_log_has_made_needless_outlasts_a_rebuild_and_goes_once_the_file_is_synced():
+    async with stores() as cluster:
+        await fill(cluster)
+        staging = server(cluster, "n1").staging
+        state, at_sync = staging.host.state, []
+        (cluster.folder / "n1.state-copy").touch()
+        state.inbox.sealed_index = state.stored.index
+        state._machine.sync = lambda: at_sync.append(leftovers(cluster))
+        staging._rebuild()
+        await eventually_async(lambda: not leftovers(cluster))
+        assert at_sync == [["n1.state-copy"]]
+
+
+@simulated
 async def test_a_copy_that_fails_the_check_is_not_acknowledged():
     class Garbling(SqliteMachine):
         is_on = True
