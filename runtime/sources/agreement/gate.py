@@ -11,7 +11,7 @@ from ....base.units import SECOND
 from ....outbox.dispatch.sources import SourceGate
 from ....outbox.resource import Fence
 from ....outbox.state.codec import TIME_NS_MAX
-from ....outbox.state.follow_ups import awaited_ending
+from ....outbox.state.follow_ups import awaited_ending, origin_of
 from ....outbox.state.loss_table import EFFECT_LOST
 from ....outbox.state.record import CommandRecord
 from ....outbox.status import Cause
@@ -143,7 +143,12 @@ class AgreementGate(SourceGate):
     def why_withheld(self, command: CommandRecord) -> str:
         if older := awaited_ending(self._machine, command):
             return f"it waits for {older!r}, which reports an earlier ending of the same command"
-        return "; ".join(self._ask(CommandDue(command), self._log) or ()) if self._has_findings else ""
+        if not self._has_findings:
+            return ""
+        origin_index = None
+        if self._keeping and self._disagrees() and (name := origin_of(command)):
+            origin_index = origin.index if (origin := self._machine.commands.get(name)) else 0
+        return "; ".join(self._ask(CommandDue(command, origin_index, self._keeping), self._log) or ())
 
     def were_read_since(self, time_ns: int) -> bool:
         return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._relays.were_read_since(
