@@ -28,6 +28,7 @@ RELEASES = {
     "0.4.0": Release("b3c0a29b", 4, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
     "0.5.0": Release("3e99a204", 5, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
     "0.6.0": Release("db150570", 6, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
+    "0.7.0": Release("fa13dead", 7, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
 }
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 ALARM = "needs_attention|histories_disagree|command_in_doubt"
