@@ -28,6 +28,8 @@ class StateSpace(NamedTuple):
 
     size_bytes: int
     free_bytes: int
+    temporary_bytes: int = 0
+    """What the machine's temporary files can take of that file system."""
 
 
 class DiskSpace:
@@ -38,7 +40,7 @@ class DiskSpace:
     ) -> None:
         """Space is low below ``low_bytes``. ``spare_bytes`` is the size of a spare segment.
 
-        Space is also low if a copy of a machine on disk would leave less than that beside the machine's files.
+        Space is also low if a copy of a machine on disk and its temporary files would leave less than that.
         """
         self.state_space: Callable[[], StateSpace] | None = None
         self.shortage = ""
@@ -79,8 +81,10 @@ class DiskSpace:
         # 25% hysteresis keeps a disk near the threshold from flooding the journal.
         limit = self._low_bytes * (5 if self.low else 4) // 4
         low, self.shortage = free < limit, ""
-        if state is not None and not low and state.free_bytes < limit + state.size_bytes:
+        if state is not None and not low and state.free_bytes < limit + state.size_bytes + state.temporary_bytes:
             self.shortage = f"{state.free_bytes >> 20} MiB left beside its state of {state.size_bytes >> 20} MiB"
+            if state.free_bytes >= limit + state.size_bytes:
+                self.shortage += ", which is too little for a change of every row and its temporary files"
         if (low or bool(self.shortage)) != self.low:
             self.low = not self.low
             self._log_change(free)

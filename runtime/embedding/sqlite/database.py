@@ -22,6 +22,7 @@ from .preparing import OnConnect
 from .scan import Scanner
 from .space import NEW_FILE, Space
 from .sums import CHUNK_BYTES, FRAME_HEADER_BYTES, WAL_HEADER_BYTES, PageSums
+from .temporary import TEMPORARY
 from .writer import Writer
 
 WAL_BYTES = 16 << 20
@@ -68,6 +69,7 @@ class Database:
             self._wal = os.open(f"{path}-wal", os.O_RDWR)
             stack.callback(os.close, self._wal)
             [(page_bytes,)] = self.writer.own("PRAGMA page_size").fetchall()
+            self.place_temporary_files()
             self._sums = PageSums(path, self._file, self._wal, page_bytes)
             self.inspector = Inspector(path, self._sums, on_connect, suspicions or Suspicions())
             has_sums = files.sums_of(path).exists()  # Outdated ones say nothing, because a crash can leave them.
@@ -95,6 +97,10 @@ class Database:
         if not (os.fstat(self._file).st_nlink and os.fstat(self._wal).st_nlink):
             raise damaged(self._path, "it or its -wal file was deleted while the node ran")
         fdatasync(self._wal)
+
+    def place_temporary_files(self) -> None:
+        """Call this regularly, because the database can outgrow their directory."""
+        TEMPORARY.claim(self.writer, self._path.parent, self.space.sizes()[0])
 
     def notice_edit(self) -> bool:
         """Whether another program may have written since the last call. Deleted checksums suggest that too."""

@@ -12,6 +12,7 @@ from ....storage.directory.disk_space import StateSpace
 from ....storage.disk import RealDisk
 from . import files
 from .failures import storage_errors
+from .temporary import TEMPORARY
 
 _DISK = RealDisk()
 
@@ -37,10 +38,11 @@ class FileInbox:
         self._is_closed = False
 
     def space(self) -> StateSpace:
-        size = 0
+        size, has_temporary_files = 0, False
         with suppress(FileNotFoundError):
-            size = _DISK.size(self._database)
-        return StateSpace(size, _DISK.free_bytes(self._database.parent))
+            found = self._database.stat()
+            size, has_temporary_files = found.st_size, found.st_dev == TEMPORARY.device
+        return StateSpace(size, _DISK.free_bytes(self._database.parent), size if has_temporary_files else 0)
 
     def begin(self) -> None:
         with self._lock, storage_errors("creating", self._arriving):

@@ -310,6 +310,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def _tidy(self, *, erases: bool) -> bool:
         with storage_errors("shrinking", self._path):
+            self._database.place_temporary_files()
             return self._database.inspector.follow_suspicion() or self._database.tidy(erases=erases)
 
     def _file(self) -> FileFacts:

@@ -108,7 +108,7 @@ class PlainDatabase(sqlite3.Connection):
         if not indexes or self.path is None:
             return []
         self.execute("PRAGMA temp_store = FILE")  # The sort can be as large as the table.
-        TEMPORARY.claim(self, self.path.absolute().parent)
+        TEMPORARY.claim(self, self.path.absolute().parent, self.path.stat().st_size)
         try:
             for index in sorted(indexes):
                 self.execute(f"REINDEX {quoted(index)}")

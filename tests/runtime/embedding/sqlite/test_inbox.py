@@ -221,8 +221,11 @@ async def test_only_the_room_that_an_open_snapshot_holds_counts_against_it(*, mo
             assert sum(map(len, captured.result().contents)) > SIZE
 
 
+@pytest.mark.parametrize(
+    ("copies", "why"), [(1, ""), (2, ", which is too little for a change of every row and its temporary files")]
+)
 @simulated
-async def test_space_is_low_once_a_copy_of_the_state_would_leave_too_little(*, monkeypatch):
+async def test_space_is_low_once_a_copy_and_temporary_files_would_leave_too_little(*, monkeypatch, copies, why):
     def findings():
         return [each.message for each in server(cluster, "n1").health.findings() if each.cause == "low-disk"]
 
@@ -230,12 +233,15 @@ async def test_space_is_low_once_a_copy_of_the_state_would_leave_too_little(*, m
         for _ in range(MEASURE_STATE_EVERY_WRITES):
             await cluster.nodes["n1"].propose(0)
 
-    real = FileInbox.space
-    monkeypatch.setattr(FileInbox, "space", lambda inbox: real(inbox)._replace(free_bytes=(512 << 20) + SIZE))
+    def space(inbox, real=FileInbox.space):
+        size = real(inbox).size_bytes
+        return StateSpace(size, (512 << 20) + copies * SIZE, (copies - 1) * size)
+
+    monkeypatch.setattr(FileInbox, "space", space)
     async with stores() as cluster:
         await write_a_little()
         assert not findings()
         await cluster.nodes["n1"].propose(SIZE)
         await cluster.restart()  # This empties the WAL.
         await write_a_little()
-        assert findings() == ["n1 has 514 MiB left beside its state of 2 MiB"]
+        assert findings() == [f"n1 has {512 + 2 * copies} MiB left beside its state of 2 MiB{why}"]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import tempfile
 from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from fencepost.runtime.embedding.sqlite import temporary
+from fencepost.storage.disk import RealDisk
 
 from .support import batch, numbers, opened
 
@@ -18,7 +20,9 @@ pytestmark = [pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="it 
 
 @pytest.fixture(autouse=True)
 def _no_usual_directory(monkeypatch):
-    monkeypatch.setattr("fencepost.runtime.embedding.sqlite.writer.TEMPORARY", temporary._Directory())
+    directory = temporary._Directory()
+    for module in ("writer", "database", "inbox"):
+        monkeypatch.setattr(f"fencepost.runtime.embedding.sqlite.{module}.TEMPORARY", directory)
     monkeypatch.setattr(temporary, "_USUAL", ())
     for name in ("TMPDIR", "SQLITE_TMPDIR"):
         monkeypatch.delenv(name, raising=False)
@@ -65,10 +69,51 @@ def test_directory_is_that_of_a_database_that_is_still_open(tmp_path):
         assert setting() == str(second)
 
 
-def test_process_is_left_alone_if_the_usual_directory_is_on_the_same_volume(tmp_path, monkeypatch):
-    monkeypatch.setattr(temporary, "_USUAL", ("/missing", os.fspath(tmp_path.parent)))
-    with opened(tmp_path / "a.db"):
+@pytest.fixture
+def other_volume(tmp_path, monkeypatch):
+    """The usual directory, on another volume than ``tmp_path``."""
+    places = [each for each in ("/dev/shm", "/var/tmp") if os.access(each, os.W_OK)]
+    if not (places := [each for each in places if os.stat(each).st_dev != tmp_path.stat().st_dev]):
+        pytest.skip("it needs two volumes")
+    with tempfile.TemporaryDirectory(dir=places[0]) as folder:
+        monkeypatch.setattr(temporary, "_USUAL", ("/missing", folder))
+        yield folder
+
+
+def counted_bytes(machine):
+    return machine._inbox_for_copies().space().temporary_bytes
+
+
+def test_usual_directory_on_another_volume_is_kept_and_not_counted(tmp_path, other_volume):
+    with opened(tmp_path / "a.db") as machine:
+        assert (setting(), counted_bytes(machine)) == ("", 0)
+
+
+@pytest.mark.parametrize("has_usual", [False, True])
+def test_files_on_the_volume_of_the_database_are_counted(tmp_path, monkeypatch, has_usual):
+    monkeypatch.setattr(temporary, "_USUAL", (os.fspath(tmp_path.parent),) * has_usual)
+    with opened(tmp_path / "a.db") as machine:
+        assert setting() == ("" if has_usual else str(tmp_path))
+        assert counted_bytes(machine) == (tmp_path / "a.db").stat().st_size > 0
+
+
+def test_files_move_once_the_database_has_outgrown_the_usual_directory(tmp_path, other_volume, monkeypatch):
+    monkeypatch.setattr(RealDisk, "free_bytes", lambda disk, path: 1 << 20)
+    with opened(tmp_path / "a.db") as machine:
+        machine._tidy(erases=False)
         assert setting() == ""
+        batch(machine, f"{numbers(20)} INSERT INTO t SELECT i, zeroblob(50000) FROM n")
+        machine._tidy(erases=False)
+        assert setting() == str(tmp_path)
+        assert counted_bytes(machine)
+    with opened(tmp_path / "a.db"):
+        assert setting() == str(tmp_path)
+
+
+def test_variable_that_was_set_after_sqlite_was_loaded_is_followed(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path.parent))
+    with opened(tmp_path / "a.db"):
+        assert setting() == str(tmp_path.parent)
 
 
 def test_choice_of_the_operator_or_the_application_stays(tmp_path, monkeypatch):
