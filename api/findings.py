@@ -146,6 +146,7 @@ def node_facts(
         problems=[encodable(each, TEXT_LENGTH_MAX) for each in configuration.problems[:PROBLEMS_MAX]],
         reload_error=encodable(configuration.reload_error, TEXT_LENGTH_MAX),
         needs_restart=[encodable(each, TEXT_LENGTH_MAX) for each in configuration.needs_restart],
+        loopback=encodable(configuration.loopback, TEXT_LENGTH_MAX),
         tls_warnings=[encodable(each, TEXT_LENGTH_MAX) for each in tls.warnings],
         expires_soon=tls.expires_soon,
     )

@@ -140,12 +140,14 @@ class ConfigurationStatus(Struct):
     """Problems with a node's configuration.
 
     It lists faults in the running definitions, the settings in the file that the last reload did not apply, and the
-    error if the last reload was refused.
+    error if the last reload was refused. `loopback` has the cause and the remedy if the peer port listens only on
+    loopback, although other members are on other machines.
     """
 
     problems: list[str] = []
     needs_restart: list[str] = []
     reload_error: str = ""
+    loopback: str = ""
 
 
 class HistoryStatus(Struct):

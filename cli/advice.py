@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..base.errors import FencepostError, NoLeader
 from ..base.settings import read_file_text
+from ..transport.address import is_machine_name
 from .app import current_session
 
 if TYPE_CHECKING:
@@ -42,9 +43,11 @@ def _view_for(error: NoLeader) -> ClusterView:
 
 def way_to_a_leader(view: ClusterView, folders: Iterable[Path]) -> str:
     """Empty unless the voters that are up are known to be no majority."""
-    from .commands.health.leadership import absent_voters, hangs, is_beyond_starting, way_to_a_majority
+    from .commands.health.leadership import absent_voters, hangs, is_beyond_starting, on_loopback, way_to_a_majority
 
-    down = [] if is_beyond_starting(view) else [each for each in absent_voters(view) if not hangs(view.of_member(each))]
+    if is_beyond_starting(view) or on_loopback(view):
+        return way_to_a_majority(view)
+    down = [each for each in absent_voters(view) if not hangs(view.of_member(each))]
     for path, cluster, node in _node_files(folders) if down else ():
         if cluster.get("id") == view.cluster_id and node.get("id") in down:
             return f"{way_to_a_majority(view)}. {_start(path)}"
@@ -60,6 +63,8 @@ def _way_to_a_node(tried: Sequence[str], endpoints: Sequence[str], folders: Iter
     if not (down := [address for address in endpoints if answers[address].startswith(_REFUSED)]):
         return f"{silent}. Look for a frozen process, a stopped machine or a cut network"
     file = next((path for path, _, node in _node_files(folders) if node.get("client") in down), None)
+    if any(map(is_machine_name, down)):
+        silent += ". A node that runs may listen only on loopback; `fencepost node check-config` on its machine says so"
     # The user of Node.single has no such file.
     return f"{silent}. {_start(file) if file else 'Start a node, or the application that runs it'}"
 

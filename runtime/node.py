@@ -11,7 +11,9 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from typing import Any
 
-from ..api.status import Check
+from msgspec.structs import replace as replace_fields
+
+from ..api.status import Check, ConfigurationStatus
 from ..base.errors import TransportError
 from ..base.logs import get_logger
 from ..base.principal import Certificate
@@ -36,6 +38,7 @@ from .closing import Closing, close_part
 from .config.configured_node import ConfiguredNode
 from .config.definitions import check_on_end, make_definitions, make_sources
 from .config.extensions import Extensions
+from .config.listening import Listening
 from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
@@ -69,6 +72,7 @@ class Server(ConfiguredNode):
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.is_removed: Callable[[], bool] = lambda: False
+        self._was_dialled = False
         self._withdrawing: asyncio.Task[None] | None = None
         self.tls = load_tls(configuration)
         check_on_end(configuration, extensions)
@@ -76,6 +80,7 @@ class Server(ConfiguredNode):
         platform = self._platform = extensions.platform
         event_loop = asyncio.get_running_loop()
         self.reloader = Reloader(self, extensions)
+        self._listening = Listening(configuration, lambda: self.peers.current(), platform.resolver)
         sources = make_sources(configuration, os.environ)
         self._disk = RealDisk()
         directory = DataDirectory.open(
@@ -104,7 +109,7 @@ class Server(ConfiguredNode):
             definitions=lambda: make_definitions(configuration, extensions),
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
-            configuration_status=self.reloader.status,
+            configuration_status=self._configuration_status,
             configuration_checks=self._further_checks,
             handlers=(self.reloader,),
             machine=extensions.machine,
@@ -142,13 +147,14 @@ class Server(ConfiguredNode):
             if configuration.node.http:
                 from .http.app import NodePort  # Only a node with an HTTP address loads the HTTP libraries.
 
-                self.http_port = NodePort(self)
+                self.http_port = NodePort(self, self._listening)
             self._listener = ClientListener(
                 configuration.node.client,
                 self.service,
                 self.identity,
                 connections_max=configuration.limits.client_connections,
                 unread_bytes_max=configuration.limits.client_buffer_bytes,
+                resolver=self._listening,
                 tls=self.tls,
                 gate=self.gate,
                 require_running=self.require_running,
@@ -167,7 +173,7 @@ class Server(ConfiguredNode):
             remember_instance=self.directory.remember_instance,
             clock=self.clock,
             randomness=self._platform.randomness,
-            resolver=self._platform.resolver,
+            resolver=self._listening,
             on_failure=loop.fail,
             tls=self.tls,
         )
@@ -199,9 +205,14 @@ class Server(ConfiguredNode):
         if self.tls is not None:
             self.tls.start()
         # Take every address first, so that the node talks to nobody while it waits for one.
-        for port in (self.transport, self._listener, self.http_port):
+        bound = {}
+        for key, port in (("peer", self.transport), ("client", self._listener), ("http", self.http_port)):
             if port is not None:
                 await (patience or Patience()).retry(port.bind)
+                bound[key] = port.hosts
+        await self._listening.judge(bound)
+        for problem in self._listening.problems().values():
+            _LOG.warning("port_on_loopback", reason=problem)
         await self.transport.start()
         await self._listener.start()
         if self.http_port is not None:
@@ -212,6 +223,7 @@ class Server(ConfiguredNode):
             "node_started",
             node=self.directory.node_id,
             peer=self.configuration.node.peer,
+            peer_hosts=self.transport.hosts,
             client=self._listener.address,
             http="" if self.http_port is None else self.http_port.address,
             created=self.directory.created,
@@ -231,6 +243,12 @@ class Server(ConfiguredNode):
             for connection in list(self._listener.connections):
                 connection.finish("this node has stopped")
             self._withdrawing = asyncio.create_task(close_part("peer port", self.transport.close()))
+
+    def _configuration_status(self) -> ConfigurationStatus:
+        problem = self._listening.problems().get("peer", "")
+        # If a peer has got through, a proxy or a tunnel leads to the port.
+        self._was_dialled = self._was_dialled or bool(problem and self.transport.dialled_addresses())
+        return replace_fields(self.reloader.status(), loopback="" if self._was_dialled else problem)
 
     def _further_checks(self) -> dict[str, Check]:
         checks = self.reloader.readiness()

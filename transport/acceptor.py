@@ -71,6 +71,11 @@ class Acceptor:
             return self._listen
         return format_address(parse_address(self._listen)[0], self.sockets[0].getsockname()[1])
 
+    @property
+    def hosts(self) -> list[str]:
+        """The numeric hosts of the bound sockets."""
+        return [each.getsockname()[0] for each in self.sockets]
+
     async def start(self) -> None:
         """Accept connections. Binds first if necessary, and raises what :meth:`bind` raises."""
         await self.bind()

@@ -55,6 +55,14 @@ def is_loopback(address: str) -> bool:
     return host == "localhost"
 
 
+def is_machine_name(address: str) -> bool:
+    """Whether the host is a name other than localhost. Different machines may resolve it differently."""
+    with suppress(ValueError):
+        ipaddress.ip_address(host_of(address))
+        return False
+    return bool(host_of(address)) and not is_loopback(address) and not is_wildcard(address)
+
+
 def dialable(address: str, *same_machine: str) -> str:
     """Replace a wildcard host in ``address`` with the first non-wildcard host of the addresses in ``same_machine``.
 

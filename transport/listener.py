@@ -13,7 +13,7 @@ from ..base.errors import CommandInvalid, FencepostError, FrameInvalid
 from ..base.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from ..base.values import encodable
 from ..outbox.requests import COMMIT_NOTICE, Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
-from .address import dialable
+from .address import Resolver, dialable
 from .server import AcceptedConnection, Port
 from .tls.node import NodeTls
 from .wire.codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
@@ -253,6 +253,7 @@ class ClientListener(Port):
         handshake_sweeps: int = HANDSHAKE_SWEEPS,
         silent_sweeps: int = SILENT_SWEEPS,
         log: Any = None,
+        resolver: Resolver | None = None,
         tls: NodeTls | None = None,
         gate: Gate | None = None,
         require_running: Callable[[], None] = lambda: None,
@@ -273,5 +274,6 @@ class ClientListener(Port):
             handshake_sweeps=handshake_sweeps,
             silent_sweeps=silent_sweeps,
             log=log,
+            resolver=resolver,
             tls=tls,
         )

@@ -167,6 +167,7 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     problems: Sequence[str] = ()
     reload_error: str = ""
     needs_restart: Sequence[str] = ()
+    loopback: str = ""
     tls_warnings: Sequence[str] = ()
     expires_soon: bool = False
     rewrite: Rewrite | None = None

@@ -64,11 +64,12 @@ def of_nodes(facts: Facts) -> Iterator[Finding]:
 
 
 def _seen_by_others(facts: Facts) -> Iterator[Finding]:
+    on_loopback = {each.node for each in facts.nodes if each.loopback}
     for node, member in facts.members.items():
         found, severity = partial(Finding, "node", node), Severity.ATTENTION if member.votes else Severity.NOTICE
         if member.silent_ns >= facts.stall_after_ns:
             message = f"{node} has not answered for over {format_duration(facts.stall_after_ns)}"
-            remedy = remedy_for_silence(refused=node in facts.history_conflicts)
+            remedy = remedy_for_silence(refused=node in facts.history_conflicts, runs=node in on_loopback)
             yield found(severity, "silent", message, remedy)
         elif member.restarts > RESTARTS_MAX and member.restarting_ns >= facts.stall_after_ns:
             message = f"{node} has been started {member.restarts:,} times in a row, and does not stay up"
@@ -166,6 +167,9 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
         yield found("reload-refused", message, _RELOAD)
     if node.needs_restart:
         yield found("needs-restart", f"needs a restart to apply {', '.join(node.needs_restart)}", "restart it")
+    if node.loopback:
+        cause, _, remedy = node.loopback.partition("; ")
+        yield found("loopback", f"{node.node} runs, but its {cause}", remedy)
     if node.slow_disk:
         yield notice("slow-disk", f"{node.node} has a slow disk: {node.slow_disk}", "give its log a disk of its own")
     for warning in node.tls_warnings:  # Each one includes its remedy.

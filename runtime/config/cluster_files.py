@@ -18,7 +18,7 @@ from ...base.settings import parse_address
 from ...base.token import FIRST_INCARNATION
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...storage.directory.formatting import Identity
-from ...transport.address import host_of, is_wildcard
+from ...transport.address import host_of, is_machine_name, is_wildcard
 from .settings import TlsSettings
 
 CLIENT_PORT_OFFSET = 100
@@ -185,6 +185,9 @@ def node_tables(
         waits += f"initial_level = {initial_level}\n"
     keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
     keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}
+    # Debian and Ubuntu map a machine's own name to loopback. Only the nodes of a single machine can live with that.
+    if is_machine_name(peer) and {host_of(at) for each, at in addresses.items() if each != node} != {host_of(peer)}:
+        keys["listen_beyond_loopback"] = True
     own = "".join(f"{key} = {_toml(value)}\n" for key, value in {**keys, **(settings or {})}.items())
     return f"[cluster]\nid = {_toml(cluster)}\n{waits}\n[node]\n{own}\n[peers]\n{peers}"
 

@@ -67,6 +67,13 @@ class NodeSection:
     http: str = setting(
         "http", ADDRESS, "host:port for the HTTP API, status page, probes and metrics; disabled if unset", default=""
     )
+    listen_beyond_loopback: bool = setting(
+        "listen_beyond_loopback",
+        BOOL,
+        "if this machine maps the name in `peer`, `client` or `http` to loopback, listen for other machines too: on "
+        "every address with TLS, and otherwise on those from which it reaches its peers",
+        default=False,
+    )
     http_require_credential: bool = setting(
         "http_require_credential", BOOL, "refuse anonymous callers of the HTTP API, on loopback too", default=False
     )

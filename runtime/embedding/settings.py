@@ -52,6 +52,9 @@ class NodeSettings:
     """Address for clients and forwarded proposals."""
     advertise: str = ""
     """The address that other nodes dial, if ``peer`` is a wildcard or behind NAT."""
+    listen_beyond_loopback: bool = False
+    """If this machine maps the name in ``peer``, ``client`` or ``http`` to loopback, as Debian and Ubuntu do with their
+    own, listen for other machines too: on every address with TLS, and otherwise on those that lead to the peers."""
     http: str = ""
     """Address for the HTTP API, status page, probes and metrics; empty to disable."""
     http_require_credential: bool = False
@@ -102,6 +105,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             data_dir=Path(settings.data_dir),
             peer=settings.peer,
             advertise=settings.advertise,
+            listen_beyond_loopback=settings.listen_beyond_loopback,
             client=settings.client,
             http=settings.http,
             http_require_credential=settings.http_require_credential,
@@ -174,6 +178,7 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "node_id": ("node.id", _as_is),
     "peer": ("node.peer", _as_is),
     "advertise": ("node.advertise", _as_is),
+    "listen_beyond_loopback": ("node.listen_beyond_loopback", bool),
     "client": ("node.client", _as_is),
     "http": ("node.http", _as_is),
     "http_require_credential": ("node.http_require_credential", bool),

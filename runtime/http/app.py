@@ -11,6 +11,7 @@ from starlette.routing import compile_path
 from starlette.types import Message, Receive, Scope, Send
 
 from ...base.errors import Busy, FencepostError, NotFound
+from ...transport.address import Resolver
 from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http.port import HttpPort
 from ...transport.http.probes import Probes
@@ -163,11 +164,10 @@ def _document(prefix: str) -> HttpAnswer:
 class NodePort(HttpPort):
     """The HTTP port that the setting ``node.http`` configures."""
 
-    def __init__(self, node: ConfiguredNode) -> None:
+    def __init__(self, node: ConfiguredNode, resolver: Resolver | None = None) -> None:
         self._app = NodeApp(node)
-        super().__init__(
-            node.configuration.node.http, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, tls=node.tls
-        )
+        listen = node.configuration.node.http
+        super().__init__(listen, self._app, body_bytes_max=BODY_BYTES_MAX, public=True, resolver=resolver, tls=node.tls)
 
     async def close(self) -> None:
         await super().close()

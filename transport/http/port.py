@@ -14,6 +14,7 @@ from starlette.types import ASGIApp
 from ...base.errors import Busy, FencepostError
 from ...base.logs import get_logger
 from ..acceptor import Acceptor
+from ..address import Resolver
 from ..tls.node import NodeTls
 from .connection import HttpConnection, last_response
 from .messages import problem_of
@@ -56,6 +57,7 @@ class HttpPort(Acceptor):
         body_bytes_max: int = 0,
         connections_max: int = CONNECTIONS_MAX,
         public: bool = False,
+        resolver: Resolver | None = None,
         tls: NodeTls | None = None,
     ) -> None:
         self.app = app
@@ -71,11 +73,11 @@ class HttpPort(Acceptor):
         self._connections_max = connections_max
         self._sweeper: asyncio.TimerHandle | None = None
         self._releaser: asyncio.TimerHandle | None = None
-        super().__init__(listen, "http", lambda: HttpConnection(self), _refusal, _LOG, tls=tls)
+        super().__init__(listen, "http", lambda: HttpConnection(self), _refusal, _LOG, resolver, tls)
 
     async def start(self) -> None:
         await super().start()
-        self.exposed = any(not ip_address(each.getsockname()[0].partition("%")[0]).is_loopback for each in self.sockets)
+        self.exposed = any(not ip_address(host.partition("%")[0]).is_loopback for host in self.hosts)
         self._sweep()
 
     async def close(self) -> None:

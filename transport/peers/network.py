@@ -207,6 +207,11 @@ class PeerTransport:
         """The bound ``host:port``. If port 0 was requested, this has the port that was assigned."""
         return self._port.address
 
+    @property
+    def hosts(self) -> list[str]:
+        """The numeric hosts of the bound sockets."""
+        return self._port.hosts
+
     def links(self) -> dict[str, LinkStatus]:
         """The state of the link to every peer."""
         return {

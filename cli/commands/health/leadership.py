@@ -7,6 +7,7 @@ from msgspec import Struct
 from ....api.findings import of_one_history
 from ....api.status import Check, Status, resource_check
 from ....base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
+from ....outbox.status import Finding
 from .cluster_view import ClusterView, NodeView
 
 
@@ -132,7 +133,22 @@ def require_leader(view: ClusterView) -> LeaderView:
 def absent_voters(view: ClusterView) -> list[str]:
     """The voters that do not run, or are frozen, among those that lack a majority."""
     up = {each.node for each in view.nodes if each.member and (each.is_up or _refusal(each))}
-    return sorted(set().union(*_without_majority(view)) - up)
+    return sorted(set().union(*_without_majority(view)) - up - on_loopback(view).keys())
+
+
+def on_loopback(view: ClusterView) -> dict[str, Finding]:
+    """The nodes that are known to run, but to listen only on loopback."""
+    return {each.name: each for each in view.findings() if (each.subject, each.cause) == ("node", "loopback")}
+
+
+def _way_off_loopback(view: ClusterView) -> str:
+    """The machines of a cluster are usually set up alike, and such a node refuses connections as if it were down."""
+    if not (found := on_loopback(view)):
+        return ""
+    way = "; ".join(f"{node} listens only on loopback: {each.remedy}" for node, each in found.items())
+    if absent := absent_voters(view):
+        way += f"; {', '.join(absent)} may run with the same fault, so run on each:  fencepost node check-config FILE"
+    return way
 
 
 def _excluded(view: ClusterView) -> set[str]:
@@ -160,6 +176,8 @@ def way_to_a_majority(view: ClusterView) -> str:
     """Advice that fits what keeps each voter from voting. Empty if a majority is up, or if no node has answered."""
     if not (short := _without_majority(view)):
         return ""
+    if way := _way_off_loopback(view):
+        return way
     absent, excluded = absent_voters(view), ", ".join(sorted(set().union(*short) & _excluded(view)))
     if is_beyond_starting(view):
         also = f", even with those that are down ({', '.join(absent)})" if absent else ""
@@ -188,7 +206,10 @@ def _way_to_an_election(view: ClusterView) -> str:
     able = {each.node_id for each in view.statuses} - _excluded(view)
     if any(able & each.history.conflicts.keys() for each in view.statuses if each.node_id in able):
         return "the voters that are up have different histories:  fencepost explain HISTORY_CONFLICT"
-    return "a majority of the voters is up; if no election succeeds, check their disks and the network between them"
+    return (
+        _way_off_loopback(view)
+        or "a majority of the voters is up; if no election succeeds, check their disks and the network between them"
+    )
 
 
 def _tried(view: ClusterView) -> list[str]:

@@ -26,7 +26,7 @@ _ERROR_LENGTH_MAX = 200
 
 _IN_TABLE = ("configuration", "snapshot-failed", "reload-refused", "needs-restart", "diverged")
 """The findings about nodes that their rows show. The others are shown as warnings."""
-_WITH_REMEDY = ("history", "clock-skew", "silent", "restarting", "diverged", "snapshot-failed")
+_WITH_REMEDY = ("history", "clock-skew", "silent", "restarting", "diverged", "snapshot-failed", "loopback")
 """The findings whose message leaves open what to do. ``check health`` gives the remedies of all."""
 
 

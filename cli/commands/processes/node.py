@@ -13,6 +13,7 @@ from ....base.errors import StorageError
 from ....base.settings import format_duration
 from ....runtime.config.definitions import check_definitions
 from ....runtime.config.file import NO_NODE, invalid, load
+from ....runtime.config.listening import Listening
 from ....runtime.config.settings import NodeConfiguration, definitions_digest
 from ....runtime.config.tls import load_tls, tls_status
 from ....runtime.process.telemetry import exporting_spans
@@ -128,6 +129,9 @@ def check_config(
     if problems:
         raise invalid(path, problems)
     warnings += tls_status(configuration, load_tls(configuration)).warnings
+    listening = Listening(configuration, lambda: configuration.peers, None)
+    run_async(listening.rehearse)
+    warnings += listening.problems().values()
     for warning in warnings:
         render.warning(warning)
     body = _describe(configuration)
