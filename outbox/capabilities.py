@@ -89,6 +89,9 @@ class Capabilities:
         """
         return [Found.UNKNOWN] * len(successes)
 
+    async def _reach(self) -> None:
+        """Raise unless the target can be reached, if neither ``open`` nor ``fence`` would show that. Read-only."""
+
     async def _sight(self, *, watch: bool) -> Sighting:
         """Which target it leads to, and with ``watch`` who uses that. Needs no ``open``, and writes nothing.
 

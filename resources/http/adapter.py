@@ -133,6 +133,12 @@ class HttpResource(LocalFenceAdapter):
         """Close the connections. Requests in flight are cut off and may have been applied. Safe to call twice."""
         await self._client.close()
 
+    async def _reach(self) -> None:
+        try:
+            await self._client.reach()
+        except NotSent as error:
+            raise unavailable(self.name, f"{origin(self._url)} cannot be reached: {error}") from error
+
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         before = await super().claim(token, holder)
         if self._proxy is not None:

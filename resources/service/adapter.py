@@ -145,6 +145,9 @@ class ServiceResource(HandlerAdapter):
         await self._stop_watching()
         await self._client.close()
 
+    async def _reach(self) -> None:
+        await self._describe(*_NOBODY)
+
     async def _sight(self, *, watch: bool) -> Sighting:
         await self.open()
         await self._describe(*_NOBODY)

@@ -98,6 +98,12 @@ class HttpClient:
         if pool is not None:
             await pool.close()
 
+    async def reach(self) -> None:
+        """Connect to the server, and send no request. Raises :class:`NotSent`."""
+        if self._pool is None:
+            raise NotSent("not open")
+        await self._pool.reach()
+
     async def request(
         self,
         method: str,

@@ -69,6 +69,10 @@ class Pool:
         self._idle.clear()
         await asyncio.sleep(0)  # The transports close their sockets in the next turn of the loop.
 
+    async def reach(self) -> None:
+        """Open a new connection and close it again. Raises :class:`NotSent`."""
+        (await self._open()).abort()
+
     async def send(self, request: Request, body_bytes_max: int, answer_s: float = 0) -> Reply:
         """Send a request on a pooled connection. Raises :class:`NotSent` or :class:`NoAnswer`."""
         if self._proxy is not None and not self._server.tls:
