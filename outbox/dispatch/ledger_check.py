@@ -213,7 +213,8 @@ class LedgerCheck:
 
     def _may_use_server(self) -> _Steps[bool]:
         gate, name, now_ns = self._context.gate, self._resource.name, self._context.node_loop.cluster_time_ns()
-        server = yield from self._find_server(self.server if self._has_lost_address() else self._earlier_server)
+        left = self.server if self._has_lost_address() else self._earlier_server
+        server = yield from self._find_server(left)
         if server != self.server:
             self._earlier_server = self.server if server else ""  # An older worker names no server.
             self.held, self.held_since_ns, self._blocking = None, now_ns, True
@@ -225,6 +226,9 @@ class LedgerCheck:
             self.held_since_ns = now_ns
         if self.held and self.held != was_held:
             _LOG.warning("commands_held", resource=name, reason=self.held.message, next_step=self.held.remedy)
+        if not self.held and self._earlier_server not in ("", left):
+            # A pool may have more connections to the earlier server, and each would cost a handler its whole timeout.
+            yield from self._find_server(self._earlier_server)
         return not self.held
 
     def _has_lost_address(self) -> bool:

@@ -143,8 +143,6 @@ class SourceCoordinator(LoopObserver):
         cleared_ns, late = TIME_NS_MAX, ""
         for name, each in self._cancellations.items():
             read_ns = each.read_ns  # The relay's thread may change it meanwhile.
-            if self.sources[name].wait_for_cancellations:
-                cleared_ns = min(cleared_ns, self._address_cleared_ns(self.relay(name), tenure))
             # The wait counts from the source's failure, so that a long outage delays no command that comes due later.
             failing = self.relay(name).progress.state == "unavailable" and not self.sources[name].wait_for_cancellations
             if each.awaited_since is None and (failing or tenure.has_come_due(read_ns)):
@@ -157,15 +155,6 @@ class SourceCoordinator(LoopObserver):
         if cleared_ns > self._gate.cleared_ns and tenure.has_come_due(self._gate.cleared_ns):
             self._loop.wake()
         self._gate.cleared_ns, self._gate.late_source = cleared_ns, late
-
-    def _address_cleared_ns(self, relay: Relay, tenure: Leadership) -> int:
-        """A cancellation may be on a server that has taken the address, while the old one is still being read."""
-        address = relay.address
-        cleared_ns = address.unmoved_ns(relay.exchange.server)
-        if address.on_answer is None and tenure.has_come_due(cleared_ns):
-            address.on_answer = partial(self._loop.event_loop.call_soon_threadsafe, self._loop.wake)
-            self.runtime.run(relay.refresh, _ended)
-        return cleared_ns
 
     def unkept_from_ns(self) -> int:
         relays = (relay for name, (relay, _) in self._running.items() if self.sources[name].keep_ns)
@@ -195,7 +184,11 @@ class SourceCoordinator(LoopObserver):
             return False
         relay, exchange = self.relay(name), self.relay(name).exchange
         is_read = exchange.is_compared and self._cancellations[name].read_ns >= since_ns
-        return is_read and relay.address.unmoved_ns(exchange.server) >= since_ns
+        server, asked_ns = relay.address.latest
+        return is_read and (not exchange.server or (asked_ns >= since_ns and server in ("", exchange.server)))
+
+    def has_address(self, name: str, since_ns: int) -> bool:
+        return self.is_current(name, since_ns) and bool(self.relay(name).address.latest.server)
 
     def is_unavailable(self, name: str) -> bool:
         return name in self._running and self.relay(name).progress.state == "unavailable"

@@ -268,12 +268,12 @@ class PostgresTable:
         return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)
 
     async def addressed_server(self) -> str:
-        await self._connection.close()
         [(server,)] = await self._connection.fetch(f"SELECT {SERVER}")
         return str(server)
 
-    def reconnect(self) -> None:
-        self._connection.drop()
+    def follow(self, server: str) -> None:
+        if self._connection.server != server:
+            self._connection.drop()
         self.wake()
 
     async def clear(self, table: str) -> None:

@@ -87,8 +87,8 @@ class Relay:
         self.progress = RelayProgress()
         self._name = name
         self._connect = connect
-        self._table, self._survey_table = connect(), connect()
-        self.address = AddressWatch(name, self._table, self._survey_table, connect, submitter.now_ns)
+        self._table, self._survey_table, self._probe = connect(), connect(), connect()
+        self.address = AddressWatch(name, self._table, self._survey_table, submitter.now_ns, exchange.interrupted)
         self._reused = reused
         self._owner = owner
         self._effects = effects
@@ -129,12 +129,12 @@ class Relay:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_using(self._table, self._run))
             tasks.create_task(_using(self._survey_table, self._survey))
-            tasks.create_task(self._watch_address())
+            tasks.create_task(_using(self._probe, self._watch_address))
             await asyncio.wrap_future(self.stop)
 
     async def _watch_address(self) -> None:
         while not self.stop.cancelled():
-            await self.address.watch(lambda: self._cancellations.read_ns, self.exchange.interrupted)
+            await self.address.watch(self._probe)
 
     async def _run(self) -> None:
         while not self.stop.cancelled():
@@ -431,8 +431,7 @@ class Relay:
             )
             now_ns = self.progress.counting_since_ns = self._submitter.now_ns()
             try:
-                async with self.address.surveying:
-                    survey = await self._survey_table.survey(skipped, now_ns)
+                survey = await self._survey_table.survey(skipped, now_ns)
                 self.progress.count_failures = 0
             except Exception as error:  # No failure of a source may stop this task.
                 self.progress.count_error = _text_of(error, self._name)
@@ -442,9 +441,8 @@ class Relay:
             if survey and time() >= search_at:
                 search_at = time() + UNREAD_SEARCH_S
                 with suppress(Exception):  # A fault of somebody else's table says nothing about this source.
-                    async with self.address.surveying:
-                        self.progress.exposures = await self._survey_table.exposures()
-                        self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
+                    self.progress.exposures = await self._survey_table.exposures()
+                    self.progress.unread_tables = await self._survey_table.unread_tables(self._owner)
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True
             pace.begin()

@@ -245,7 +245,7 @@ class SqliteTable:
     async def addressed_server(self) -> str:
         return self.server
 
-    def reconnect(self) -> None:
+    def follow(self, server: str) -> None:
         """A file has no address that could move."""
 
     async def clear(self, table: str) -> None:

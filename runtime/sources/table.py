@@ -295,10 +295,10 @@ class Table(Protocol):
     """The server of the latest :meth:`claim`, if the database has one. A read on another raises ``TableChanged``."""
 
     async def addressed_server(self) -> str:
-        """The server that a new connection reaches."""
+        """The server that answers. On a table that was closed, that is the one which has the address now."""
 
-    def reconnect(self) -> None:
-        """Give the connection up, which fails a call that is running on it. Another task may call this."""
+    def follow(self, server: str) -> None:
+        """Give up a connection that was opened to another server, even during a call. Another task may call this."""
 
     async def create(self, schema: str = "") -> Location:
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""

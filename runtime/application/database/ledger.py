@@ -55,7 +55,7 @@ SLOT_WAIT_S = 5.0
 """How long the ledger's own work waits for a slot. It ends before the leader's timeout, which would mean an outage."""
 
 DISCARDS_MAX = 8
-"""How many dead connections, or connections to a server that was left, one call discards. A pooler may hide others."""
+"""How many connections to a server that was left one call discards. A pooler may hide others."""
 
 _CHECK_DATABASE = "check the database; commands wait"
 _GRANT = (
@@ -181,7 +181,6 @@ class DatabaseLedger:
         if not isinstance(error, FenceError):
             # The database may have been restored or recreated, so install and claim again before the next attempt.
             self._installed, self.claimed = False, None
-            self._watches.failed()
         if isinstance(error, ConfigurationError):
             raise misconfigured(self._name, error.message, error.next_step)
         if isinstance(error, FencepostError):

@@ -105,16 +105,12 @@ class Transaction:
         """
         self._attempt, self._role = attempt, role
         self._stack.enter_context(lent_to_handler(self._database.driver, leader.cluster_id, attempt))
-        server = attempt._server
-        # A pool may hold dead connections after a failure. The script can wait for locks, so it would not reveal one.
-        if self._watch.expects_greeting:
-            server = await self._confirm(await self.run(LedgerSteps.server), server)
-        elif is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
+        if is_instance(self._driver, "asyncpg", "Connection") and _is_idle(self._driver):
             await self.run(LedgerSteps.one_by_one, ["SELECT 1"])  # SQLAlchemy sends BEGIN with its first statement.
         if not self.is_sqlite and await self._send(
             scripts.before_handler(self._resource, leader, attempt, timeout_s, role)
         ):
-            self._watch.answered(server)
+            self._watch.answered(attempt._server)
             return None
         await self._confirm(await self.run(LedgerSteps.server), attempt._server)
         outcome = await self.run(LedgerSteps.begin, leader, attempt)

@@ -1,13 +1,22 @@
 """Frees the calls that wait for a PostgreSQL server which has gone silent, or has lost the database's address.
 
+A connection is given up only if another server has answered, or if its own call has timed out. Slowness alone proves
+nothing, because a sound connection may be waiting in a pooler's queue.
+
+Once another server has answered, a connection that names the former one is given up at once. A silent one cannot say
+where it leads. It is *stale* if it has received nothing since before that answer, so a new connection is never stale.
+
 A thread in libpq cannot be interrupted, and TCP waits for many minutes. So the connection's socket is shut down. Its
 driver then fails as if the server had disconnected, and every pool knows how to replace such a connection.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import socket
+import struct
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -18,15 +27,14 @@ from ....base.foreign import is_instance
 
 OVERDUE_S = 3.0
 """How long a transaction may stay open after its call was given up."""
-GREETING_S = 2.0
-"""After a failure, how long the answer to a transaction's first statement may take."""
-NEXT_GREETING_S = 0.5
-"""The same, if the call has already met a dead connection. Its pool probably has more of them."""
-WARY_S = 60.0
-"""For how long a failure has that consequence. A pooler can delay a first statement, so there is no limit otherwise."""
-PATIENCE_GROWTH = 1.1
-"""Each connection that is given up lengthens both limits by this factor, because it may only have been in a queue."""
-PATIENCE_MAX = 20.0
+STALE_S = 0.5
+"""How long a stale connection has to answer. A pooler may have led it to the new server."""
+MOVED_S = 600.0
+"""For how long after a move stale connections are looked for, which costs each transaction a thread."""
+
+_LAST_DATA_RECEIVED = struct.Struct("52xI")
+"""The field ``tcpi_last_data_recv`` of Linux's ``struct tcp_info``, in milliseconds."""
+_KERNEL_TICK_S = 0.01
 
 
 class Watches:
@@ -35,23 +43,17 @@ class Watches:
     def __init__(self) -> None:
         self.left = ""
         """A server that has lost the database's address."""
-        self.patience = 1.0
-        """A factor for the limits of a first statement. Without it, a busy pooler would never get to answer one."""
-        self._wary_until = 0.0
+        self._moved_at = -math.inf
+        """When this process learned that a server which it had used has lost the address."""
+        self._used: set[str] = set()
         self._open: set[Watch] = set()
-
-    @property
-    def is_wary(self) -> bool:
-        return time.monotonic() < self._wary_until
-
-    def failed(self) -> None:
-        self._wary_until = time.monotonic() + WARY_S
 
     def leave(self, server: str) -> None:
         """Abort the transactions that are on ``server``, or may be. Later ones give up their connection themselves."""
         known, self.left = self.left, server
-        if server and server != known:
-            self.failed()
+        # A worker is also told of a move that took place before it started.
+        if server and server != known and server in self._used:
+            self._moved_at = time.monotonic()
             for each in self._open.copy():
                 each._leave(server)
 
@@ -69,27 +71,21 @@ class Watch:
         self._server: str | None = None
         """None until the server has answered. It is empty if the transaction has not asked for the name."""
         self._timer: threading.Timer | None = None
-        self._began = 0.0
 
     def hold(self, driver: Callable[[], Any]) -> None:
         """A transaction begins. On any thread, ``driver()`` returns its connection, unless that was given back."""
         with self._lock:
-            self._driver, self._server, self._began = driver, None, time.monotonic()
+            self._driver, self._server = driver, None
             self.watches._open.add(self)
-            if self.is_given_up or self.watches.is_wary:
-                self._cut_after((NEXT_GREETING_S if self.discards else GREETING_S) * self.watches.patience)
-
-    @property
-    def expects_greeting(self) -> bool:
-        """Whether the connection is given up unless :meth:`answered` is called soon."""
-        return self._timer is not None
+            if self.is_given_up:
+                self._check_after(OVERDUE_S)
+            elif time.monotonic() < self.watches._moved_at + MOVED_S:
+                self._check_after(STALE_S)
 
     def answered(self, server: str) -> None:
         with self._lock:
-            if self._server is None:
-                took_s = time.monotonic() - self._began
-                self.watches.patience = min(max(2 * took_s / NEXT_GREETING_S, 1), PATIENCE_MAX)
             self._server = server
+            self.watches._used.add(server)
             if not self.is_given_up:
                 self._stop_timer()
 
@@ -102,47 +98,50 @@ class Watch:
     def give_up(self) -> None:
         """The call has been answered, but has not ended."""
         with self._lock:
-            self.is_given_up = True
-            self.watches.failed()
-            self._cut_after(OVERDUE_S)
+            if not self.is_given_up:
+                self.is_given_up = True
+                self._check_after(OVERDUE_S)
 
     def discard(self) -> None:
         with self._lock:
             self.discards += 1
-            self._cut()
+            self._with_socket(_shut_down)
 
     def _leave(self, server: str) -> None:
         with self._lock:
             if self._server == server:
-                self._cut()
-            elif self._server is None:
-                self._cut_after(GREETING_S)
+                self._with_socket(_shut_down)
+            elif self._server is None and not self.is_given_up:
+                self._check_after(STALE_S)
 
-    def _cut_after(self, seconds: float) -> None:
+    def _check_after(self, seconds: float) -> None:
         def expired() -> None:
             with self._lock:
-                if self._timer is timer:
-                    self._timer, unused = None, self._server is None
-                    self.discards += unused  # The call may look at this as soon as its socket is shut down.
-                    if not self._cut():  # A framework is still connecting.
-                        self.discards -= unused
-                        self._cut_after(seconds)
-                    elif unused:
-                        self.watches.patience = min(self.watches.patience * PATIENCE_GROWTH, PATIENCE_MAX)
+                if self._timer is timer and not self._with_socket(self._check):  # A framework is still connecting.
+                    self._check_after(seconds)
 
-        if self._driver is not None and self._timer is None:
+        self._stop_timer()
+        if self._driver is not None:
             timer = threading.Timer(seconds, expired)
             timer.daemon = True
             with suppress(RuntimeError):  # The process can start no thread.
                 timer.start()
                 self._timer = timer
 
+    def _check(self, connection: socket.socket) -> None:
+        if self.is_given_up:
+            _shut_down(connection)
+        elif _last_received_at(connection) < self.watches._moved_at + _KERNEL_TICK_S:
+            self.discards += 1  # The call may look at this as soon as its socket is shut down.
+            _shut_down(connection)
+
     def _stop_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _cut(self) -> bool:
+    def _with_socket(self, action: Callable[[socket.socket], None]) -> bool:
+        """Returns False if the transaction has no socket at present."""
         # Each driver has its own error for a connection that is closed or given back.
         with suppress(Exception):
             if self._driver is not None:
@@ -150,8 +149,7 @@ class Watch:
                 with socket.socket(fileno=os.dup(number)) as copy:
                     # If the driver has closed the descriptor meanwhile, its number may be that of another socket.
                     if self._driver() is driver and _descriptor(driver) == number:
-                        copy.shutdown(socket.SHUT_RDWR)
-                        self.watches.failed()
+                        action(copy)
                         return True
         return False
 
@@ -160,3 +158,18 @@ def _descriptor(driver: Any) -> int:
     if is_instance(driver, "asyncpg", "Connection", "PoolConnectionProxy"):
         driver = driver._transport.get_extra_info("socket")
     return int(driver.fileno())
+
+
+def _shut_down(connection: socket.socket) -> None:
+    with suppress(OSError):  # The server has reset the connection already.
+        connection.shutdown(socket.SHUT_RDWR)
+
+
+def _last_received_at(connection: socket.socket) -> float:
+    """The monotonic time of the last data. Only TCP on Linux tells it, and any other socket counts as just heard."""
+    silent_ms = 0
+    if sys.platform == "linux":
+        with suppress(OSError):
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
+            [silent_ms] = _LAST_DATA_RECEIVED.unpack(info)
+    return time.monotonic() - silent_ms / 1000

@@ -171,7 +171,7 @@ class AgreementGate(SourceGate):
 
     def _on_server(self, name: str, server: str, since_ns: int) -> list[Action]:
         sources = self._relays.servers()
-        confirmed = [each for each in sources if self._relays.is_current(each, since_ns)]
+        confirmed = [each for each in sources if self._relays.has_address(each, since_ns)]
         return step(self._records.state(), LedgerAnswered(name, server, sources, confirmed))
 
     def unkept_from_ns(self) -> int:

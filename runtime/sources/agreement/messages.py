@@ -98,7 +98,7 @@ class Messages:
             case Why.SERVER_UNCOMPARED:
                 return Cause(
                     f"its commands wait until source {name!r} is compared on the server that now has their database",
-                    "make that source available, or remove it",
+                    "make that source available, also to a new connection, or remove it",
                 )
             case Why.SERVERS_DIFFER:
                 return Cause(

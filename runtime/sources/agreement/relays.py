@@ -13,7 +13,10 @@ class Relays(Protocol):
         """Have the source read, and have a new connection ask which server has its address."""
 
     def is_current(self, name: str, since_ns: int) -> bool:
-        """Whether the source is compared, and both steps of :meth:`refresh` have confirmed that since this time."""
+        """Whether the source is compared, and both steps of :meth:`refresh` have found no change since this time."""
+
+    def has_address(self, name: str, since_ns: int) -> bool:
+        """Like :meth:`is_current`, but false if the new connection has failed, since that proves nothing."""
 
     def is_unavailable(self, name: str) -> bool: ...
 

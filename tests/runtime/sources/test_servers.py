@@ -22,6 +22,9 @@ class Servers:
     def __init__(self, monkeypatch):
         self.ledger = self.address = "old"
         self.source_is_down = False
+        self.refuses_logins = False
+        self.logins = 0
+        """How often a new connection has asked which server has the source's address."""
         self.left = set()
         """The servers whose connections the ledger was told to give up."""
         execute, claim, transact = ResourceClient.execute, SimTable.claim, SimTable._transact
@@ -37,10 +40,17 @@ class Servers:
 
         async def claim_there(table, *arguments):
             await claim(table, *arguments)
-            table.server = self.address
+            table.server = table.reaches = self.address
 
         async def addressed_server(table):
+            self.logins += 1
+            if self.refuses_logins:
+                raise ResourceUnavailable("too many connections")
             return self.address
+
+        def follow(table, server):
+            if getattr(table, "reaches", server) != server:
+                table._server, table.reaches = None, server
 
         async def unless_down(table, work, **options):
             if self.source_is_down:
@@ -52,7 +62,7 @@ class Servers:
         monkeypatch.setattr(SimTable, "claim", claim_there)
         monkeypatch.setattr(SimTable, "addressed_server", addressed_server)
         monkeypatch.setattr(SimTable, "_transact", unless_down)
-        monkeypatch.setattr(SimTable, "reconnect", lambda table: setattr(table, "_server", None))
+        monkeypatch.setattr(SimTable, "follow", follow)
 
 
 @pytest.fixture
@@ -108,14 +118,52 @@ def test_ledger_that_stays_on_the_old_server_is_held_and_told_to_leave_it(shop, 
     assert (shop.executions()["next"], shop.findings()) == (1, [])
 
 
-def test_scheduled_command_waits_for_the_cancellations_of_a_server_that_has_taken_the_address(shop, servers):
+def test_scheduled_command_waits_for_the_cancellations_of_a_server_that_has_had_the_address_for_five_seconds(
+    shop, servers
+):
     shop.database.waited_for = True
     shop.kill("n1")
-    shop.order("reminder", "mail", in_s=4)
+    shop.order("reminder", "mail", in_s=7)
     shop.work(1.5)
     servers.address = "new"
     shop.run_until(lambda: shop.executions()["reminder"])
     assert shop.node("n1").sources.servers() == {"shop": "new"}
+
+
+def test_scheduled_commands_cost_no_login(shop, servers):
+    shop.database.waited_for = True
+    shop.kill("n1")
+    for number in range(6):
+        shop.order(f"reminder{number}", "mail", in_s=4 + number)
+    servers.logins = 0
+    shop.work(2 * ASK_S)
+    assert (shop.executions()["reminder5"], servers.logins <= 2) == (1, True)
+
+
+def test_refused_login_does_not_make_the_ledger_leave_its_new_server(shop, servers):
+    servers.ledger = servers.address = "new"
+    servers.refuses_logins = True
+    shop.order("next")
+    shop.work(7)
+    assert (shop.executions()["next"], causes(shop), "new" in servers.left) == (0, [("db", "held")], False)
+    servers.refuses_logins = False
+    shop.work()
+    assert shop.executions()["next"] == 1
+    shop.run_until(lambda: not shop.findings())
+
+
+def test_refused_login_does_not_keep_the_losses_from_being_checked(shop, servers):
+    servers.refuses_logins = True
+    assert shop.call("cluster.check_losses").done
+
+
+def test_ledger_that_has_moved_is_told_at_once_to_leave_its_earlier_server(shop, servers):
+    servers.address = ""  # No source shares the database.
+    shop.kill("n1")
+    shop.work()
+    servers.ledger = "new"
+    assert shop.call("cluster.check_losses").done
+    assert servers.left == {"", "old"}
 
 
 def test_ledger_that_moves_first_has_the_source_follow_at_once(shop, servers):
@@ -144,7 +192,7 @@ def test_answer_of_an_older_worker_does_not_make_the_server_count_as_left(shop, 
 
 
 def test_source_is_compared_again_if_the_address_has_moved_only_for_a_moment(shop, servers, monkeypatch):
-    monkeypatch.setattr(SimTable, "reconnect", lambda _: setattr(servers, "address", "old"))
+    monkeypatch.setattr(SimTable, "follow", lambda *_: setattr(servers, "address", "old"))
     servers.address = "other"
     shop.work(ASK_S + 1)
     assert (servers.address, shop.call("cluster.check_losses").done) == ("old", True)

@@ -30,6 +30,9 @@ class Log:
 
 
 class NoStamps:
+    def interrupted(self):
+        pass
+
     def receipts(self, table):
         return lambda row_id, created_s: b""
 

@@ -236,18 +236,21 @@ async def test_a_handler_does_not_wait_on_a_dead_socket(bank, failover, freed_by
     else:
         assert (await running).status is AttemptStatus.RETRY
     await eventually_async(lambda: not resource._runner.live.handlers(), what="the end of the call")
+    assert await resource._find_server(failover.old_name) == failover.new_name
     assert await succeeds_on(resource, failover.new_name, "a")
 
 
 @using("postgres:psycopg", "postgres:session+asyncpg")
-async def test_only_the_first_dead_connection_of_a_pool_costs_a_whole_timeout(bank, failover, monkeypatch):
+async def test_only_the_first_dead_connection_costs_a_whole_timeout_once_another_server_has_answered(
+    bank, failover, monkeypatch
+):
     resource = await in_node(bank)
     failover.move(silently=True)
     with monkeypatch.context() as patch:
         patch.setattr(ledger, "CLAIM_TIMEOUT_S", 0.2)
         with pytest.raises(ResourceUnavailable, match="no answer"):
             await resource._find_server()
-    assert await resource._find_server() == failover.new_name
+    assert await resource._find_server(failover.old_name) == failover.new_name
 
 
 @using("postgres:psycopg")
@@ -307,14 +310,33 @@ async def test_a_workers_transaction_learns_what_it_redoes_and_its_handler_does_
 
 
 @using("postgres:psycopg")
-async def test_pooler_whose_queue_is_longer_than_the_first_limit_is_waited_for_after_a_failure(bank, monkeypatch):
-    monkeypatch.setattr(watch, "GREETING_S", 0.1)
-    monkeypatch.setattr(watch, "NEXT_GREETING_S", 0.1)
-    bank.url = bank.stack.enter_context(pgbouncer(bank.server, "SELECT pg_sleep(0.15)"))
+@pytest.mark.parametrize("before", ["a timeout", "a move", "a move before the start"])
+async def test_sound_connection_that_queues_at_a_pooler_is_not_given_up(bank, monkeypatch, before):
+    def script(context, payload, connection):
+        if context.operation_id == "slow":
+            timed_out.wait(30)
+        yield from pay(context, payload, connection)
+
+    monkeypatch.setattr(watch, "STALE_S", 0.05)
+    timed_out, used = threading.Event(), name_of(bank)
+    bank.url = bank.stack.enter_context(pgbouncer(bank.server, "DISCARD ALL"))
     await bank.connected("psycopg", prepare_threshold=None)
-    resource = await bank.resource()
-    resource._runner._lender.watches.failed()
-    assert [(await outcome_of(resource, attempt(name))).status for name in "ab"] == [SUCCEEDED] * 2
+    kept, report = (bank.stack.enter_context(closing(bank.connect())) for _ in range(2))
+    bank.connect = lambda: nullcontext(kept)
+    resource = await bank.resource(script, timeout_s=2 if before == "a timeout" else 60)
+    if before == "a timeout":
+        assert (await outcome_of(resource, attempt("slow"))).status is not SUCCEEDED
+        timed_out.set()
+        await eventually_async(lambda: not resource._runner.live.handlers(), what="the end of the call")
+    elif before == "a move":
+        resource._runner.ledger.note_left(used)
+        kept.execute("SELECT pg_sleep(0.05); COMMIT")
+    else:
+        resource._runner.ledger.note_left("earlier")
+    report.execute("SELECT 1")  # Its transaction keeps the pooler's only connection.
+    ending = asyncio.create_task(asyncio.to_thread(report.execute, "SELECT pg_sleep(0.4); COMMIT"))
+    outcome, _ = await asyncio.gather(outcome_of(resource, on(used, "a")), ending)
+    assert (outcome.status, kept.closed) == (SUCCEEDED, False)
 
 
 @using("postgres:session")
