@@ -30,7 +30,9 @@ from ..storage.disk import RealDisk
 from ..transport.address import dialable
 from ..transport.backoff import SystemRandomness
 from ..transport.client.api import Client
+from ..transport.forwarded import ForwardedConnection
 from ..transport.listener import ClientListener
+from ..transport.peers.forwarding import ForwardingClient, PeerRoutes
 from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
@@ -43,6 +45,7 @@ from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
 from .embedding.hosts.disk.defaults import with_short_log
+from .forwarding_watch import ForwardingWatch
 from .loading import Loaded, load
 from .machines import staging_of
 from .ports import Ports, Settings
@@ -143,6 +146,8 @@ class Server(ConfiguredNode):
                 self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
                 self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
                 self.gate.on_change = self.tls.recheck
+            self.routes = PeerRoutes(self.transport, configuration.node.client, lambda: self.raft.leader)
+            self._forwarding = ForwardingWatch(self.raft, self.transport, self.client)
             self.http_port = None
             if configuration.node.http:
                 from .http.app import NodePort  # Only a node with an HTTP address loads the HTTP libraries.
@@ -176,20 +181,18 @@ class Server(ConfiguredNode):
             resolver=self._listening,
             on_failure=loop.fail,
             tls=self.tls,
+            forwarded=lambda: ForwardedConnection(self._listener),
         )
 
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
-        node = self.configuration.node
-        # Other nodes name this one by its peer host, if it listens on a wildcard.
-        own = {node.client, dialable(node.client, node.advertise, node.peer)}
-
         def local(address: str) -> socket.socket | None:
-            is_for_itself = not token and on_behalf_of is None  # Callers from outside count against the port's limit.
-            return self._listener.connect_locally() if is_for_itself and address in own else None
+            return self._listener.connect_locally() if address == self.routes.own else None
 
-        credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of, local=local)
-        return Client(
-            [node.client],
+        credentials = NodeCredentials(
+            self.tls, token=token, on_behalf_of=on_behalf_of, local=local, forwarder=self.identity
+        )
+        return ForwardingClient(
+            self.routes,
             cluster_id=self.configuration.cluster.id,
             credentials=credentials,
             clock=self._platform.clock,
@@ -219,6 +222,7 @@ class Server(ConfiguredNode):
             await self.http_port.start()
         self.loop.start()
         self.loop.failed.add_done_callback(self._withdraw)
+        self._forwarding.start()
         _LOG.info(
             "node_started",
             node=self.directory.node_id,
@@ -248,10 +252,12 @@ class Server(ConfiguredNode):
         problem = self._listening.problems().get("peer", "")
         # If a peer has got through, a proxy or a tunnel leads to the port.
         self._was_dialled = self._was_dialled or bool(problem and self.transport.dialled_addresses())
-        return replace_fields(self.reloader.status(), loopback="" if self._was_dialled else problem)
+        status = self.reloader.status()
+        problems = [*status.problems, *self._forwarding.problems()]
+        return replace_fields(status, problems=problems, loopback="" if self._was_dialled else problem)
 
     def _further_checks(self) -> dict[str, Check]:
-        checks = self.reloader.readiness()
+        checks = self.reloader.readiness() | self._forwarding.readiness()
         try:
             self.require_running()
         except TransportError as error:
@@ -272,6 +278,7 @@ class Server(ConfiguredNode):
         for close in (
             *self.closers,
             *(() if self.http_port is None else (self.http_port.close,)),
+            self._forwarding.close,
             self.reloader.close,
             self._listener.close,
             self.transport.close,

@@ -18,7 +18,7 @@ from .server import AcceptedConnection, Port
 from .tls.node import NodeTls
 from .wire.codec import FrameType, Hello, encode_answers, encode_reply, encode_reply_error
 from .wire.framing import BODY_BYTES_MAX, TRUNCATED
-from .wire.handshake import LocalNode, check_client_hello, welcome_to_client
+from .wire.handshake import LocalNode, check_client_hello, is_for_another, welcome_to_client
 from .wire.oversized import HEAD_BYTES, split_oversized
 
 CONNECTIONS_MAX = 1024
@@ -103,9 +103,11 @@ class ClientConnection(AcceptedConnection):
         Authentication comes first, because errors of the other checks reveal the cluster id.
         """
         gate, tls = self._listener.gate, self._listener.tls
-        caller = ANONYMOUS if gate is None else gate.authenticate(self.certificate, hello.token, hello.on_behalf_of)
+        caller, certificate = ANONYMOUS, self.certificate
         if self.is_local and tls is not None:
-            caller = tls.own_principal()
+            caller, certificate = tls.own_principal(), tls.certificate
+        if gate is not None and (not self.is_local or is_for_another(hello)):
+            caller = gate.authenticate(certificate, hello.token, hello.on_behalf_of)
         if caller == ANONYMOUS and tls is not None and not tls.allow_plain:
             raise Unauthenticated(
                 "a client certificate or a token is required", next_step="add --cert and --key, or --token-file"

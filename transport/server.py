@@ -15,7 +15,7 @@ from .connection import FramedConnection
 from .tls.layer import HANDSHAKE_RECORD
 from .tls.node import NodeTls
 from .tls.server import ServerLayer
-from .wire.codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
+from .wire.codec import FrameType, Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 
 HANDSHAKES_MAX = 256
 """The most connections to one port that may be in the middle of their handshake."""
@@ -31,6 +31,8 @@ class AcceptedConnection(FramedConnection):
 
     This field and ``encrypted`` are set before the hello is checked.
     """
+    extra_room = 0
+    """By how many connections the port may be over its limit, and still admit this one."""
     _layer: ServerLayer | None = None
 
     def __init__(self, server: Port) -> None:
@@ -86,6 +88,20 @@ class AcceptedConnection(FramedConnection):
             self._server.admitted(self)
             self.allow_full_frames()
             self.write(encode_welcome(welcome))
+
+    def hand_over(self, successor: AcceptedConnection, hello: Hello) -> None:
+        """Leave the socket, and the answer to ``hello``, to a connection that belongs to another port."""
+        assert self._transport is not None
+        self._transport.set_protocol(successor)
+        self.closed = True
+        self._server.left(self)
+        successor.take_over(hello)
+        successor.connection_made(self._transport)
+        if not successor.closed:
+            successor.received(FrameType.HELLO, hello)
+
+    def take_over(self, hello: Hello) -> None:
+        """Another port has received ``hello``, and hands over the socket. This is called before ``opened``."""
 
     def refuse(self, error: FencepostError) -> None:
         self.write(encode_refuse(error))
@@ -149,7 +165,7 @@ class Port(Acceptor):
         if connection.is_local:  # No crowd of other clients may keep a program from its own node.
             self.connections.add(connection)
             return
-        full = len(self.connections) >= self._most
+        full = len(self.connections) >= self._most + connection.extra_room
         if full or len(self._handshaking) >= HANDSHAKES_MAX:
             victim = self._expendable() or connection
             limit = self._most if full else f"{HANDSHAKES_MAX} handshakes at a time"

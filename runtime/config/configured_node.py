@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 
 from ...base.principal import Certificate
 from ...transport.client.api import Client
+from ...transport.peers.forwarding import PeerRoutes
 from ...transport.tls.node import NodeTls
 from ..assembly import WiredNode
 from ..closing import stopped_error
@@ -17,6 +18,7 @@ class ConfiguredNode(WiredNode, ABC):
 
     configuration: NodeConfiguration
     tls: NodeTls | None
+    routes: PeerRoutes
 
     def require_running(self) -> None:
         """Raise :class:`TransportError`, with the cause and its remedy, if the node has stopped."""

@@ -272,8 +272,10 @@ class Session:
         peers = [each for each in node.raft.configuration.members if each != node.identity.node_id]
 
         async def ask(peer: str) -> R | FencepostError:
-            if not (address := node.transport.client_address(peer)):
+            if not (address := node.routes.to_node(peer, node.transport.client_address(peer))):
                 return NoEndpoint(f"{node.identity.node_id} has not reached it yet")
+            if address == node.routes.own:
+                return NoEndpoint(f"its release answers only at {address}, which here is {node.identity.node_id}")
             try:
                 return await client.ask(query, endpoint=address, timeout_s=PEER_TIMEOUT_S)
             except FencepostError as error:

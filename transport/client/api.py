@@ -23,6 +23,7 @@ from .engine import Engine
 from .link import ClientOptions
 from .loops import Engines
 from .reroutes import Reroutes
+from .routes import Routes
 from .search import SWEEP_S
 
 if TYPE_CHECKING:
@@ -53,6 +54,8 @@ class Client(AdminClient):
     whether the command may have been executed (docs/lifecycle.md).
     """
 
+    _routes = Routes()
+
     def __init__(
         self,
         endpoints: Sequence[str] | None = None,
@@ -78,7 +81,7 @@ class Client(AdminClient):
         self._timeout_s = seconds(timeout_s)
         connect_s, every_s = seconds(connect_timeout_s), seconds(sweep_s)
         unreachable_s = None if unreachable_after_s is None else seconds(unreachable_after_s)
-        addresses = list(endpoints)
+        addresses, routes = list(endpoints), self._routes
         now_ns = time.monotonic_ns if clock is None else clock.monotonic_ns
 
         def make_engine() -> Engine:
@@ -93,6 +96,7 @@ class Client(AdminClient):
                 every_s,
                 unreachable_s,
                 credentials or Credentials(),
+                routes,
             )
             return Engine(addresses, options)
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from ...base.errors import Busy, FencepostError, HandshakeRefused, TlsFailed
+from ...base.errors import Busy, FencepostError, HandshakeRefused, NoLeader, TlsFailed
+from ..address import is_loopback
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
@@ -79,6 +80,25 @@ class Endpoints:
                 message = f"{each.address} refused the connection: {each.last_status}"
                 return Busy(message, tried=self.tried(), next_step=each.busy.next_step)
         return None
+
+    def leader_out_of_reach(self, consequence: str = "") -> NoLeader | None:
+        """The error to report if a running node names a leader, but its address does not lead there from here."""
+        named = self.named
+        if named is None or not self.any_up:
+            return None
+        if named.link is None and named.failures:
+            why = f"cannot be reached from here ({named.last_status})"
+        elif named.link is not None and named.link.names_own_address:
+            why = "belongs to a follower on this machine"
+        else:
+            return None
+        if is_loopback(named.address):
+            remedy = "if the leader runs on another machine, connect from there, or give each node's client port an "
+            remedy += "address that other machines can reach"
+        else:
+            remedy = "if the leader runs, open its port to this machine"
+        message = f"the leader's address {named.address} {why}{consequence}"
+        return NoLeader(message, tried=self.tried(), next_step=f"{remedy}; see:  fencepost status")
 
     def rotation(self) -> list[Endpoint]:
         """All endpoints in the order to try them, beginning with the presumed leader."""

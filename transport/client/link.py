@@ -16,6 +16,7 @@ from ..tls.credentials import Credentials
 from ..wire.codec import FrameType, Welcome, encode_call, error_of
 from ..wire.framing import BODY_BYTES_MAX
 from ..wire.handshake import hello_of_client
+from .routes import Routes
 
 _ANSWER = int(FrameType.ANSWER)
 
@@ -34,6 +35,7 @@ class ClientOptions(NamedTuple):
     sweep_s: float
     unreachable_after_s: float | None
     credentials: Credentials = Credentials()
+    routes: Routes = Routes()
 
 
 class LinkLost(TransportError):
@@ -72,6 +74,8 @@ class ClientLink(OutgoingConnection):
         """The highest feature level that the node supports. Versions before 0.3.0 do not report it to clients."""
         self.to_follower = False
         """The node last said that it is not the leader."""
+        self.names_own_address = False
+        """The node last said that another node leads, at the address of this very link."""
         self.leader_term = 0
         """The term in which the node last reported being the leader; 0 if it last reported another role."""
 

@@ -162,6 +162,7 @@ def expiry_of(request: Request, first: Request, endpoints: Endpoints) -> Fencepo
     return (
         endpoints.overload()
         or endpoints.credentials_refusal()
+        or (kind is NoLeader and endpoints.leader_out_of_reach(", so nothing was committed; safe to retry"))
         or kind(
             f"no leader {within}, so nothing was committed; safe to retry",
             tried=tried,

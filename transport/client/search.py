@@ -71,6 +71,7 @@ class LeaderSearch:
         self._owner = owner
         self._now = options.now_ns
         self._randomness = options.randomness
+        self._routes = options.routes
         self._wake_alarm = wake
         self.endpoints = Endpoints(addresses, options)
         self.silence = SilenceWatch(options, self._probe_others)
@@ -200,10 +201,10 @@ class LeaderSearch:
 
     def not_the_leader(self, link: ClientLink, answer: Answer) -> None:
         """Switch to the leader that a follower names, unless redirects form a cycle or that leader has just failed."""
-        endpoint, hint = link.endpoint, answer.detail
-        if hint:
+        endpoint, hint = link.endpoint, answer.detail and self._routes.to_leader(answer.detail)
+        if answer.detail:
             self._owner.leader_seen(link)
-        link.to_follower = True
+        link.to_follower, link.names_own_address = True, hint == endpoint.address
         self._refresh_at_ns = 0
         if endpoint.probed_term != answer.term:  # A status reply from the same term is more detailed, so keep it.
             term = f" in term {answer.term}" if answer.term else ""
@@ -310,9 +311,11 @@ class LeaderSearch:
         leads = role == "leader" and all(each.link.leader_term <= term for each in self.endpoints if each.link)
         confirmed = leads and bool(status.get("confirmed", True))
 
-        members = {node: peer.get("client_address") or "" for node, peer in (status.get("peers") or {}).items()}
-        if address := status.get("leader_client_address"):
+        to_node, peers = self._routes.to_node, status.get("peers") or {}
+        members = {node: to_node(node, peer.get("client_address") or "") for node, peer in peers.items()}
+        if address := to_node(leader or "", status.get("leader_client_address") or ""):
             members[leader or ""] = address
+        link.names_own_address = link.to_follower and address == endpoint.address
         self.endpoints.learn_members(members, link.cluster_id, complete=confirmed)
         self.endpoints.named = next((each for each in self.endpoints if each.address == address), None)
 

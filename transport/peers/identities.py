@@ -69,6 +69,8 @@ class PeerIdentities:
         """For each peer: ``machine_version`` of its latest handshake."""
         self.programs: dict[str, bytes] = {}
         """For each peer: ``program`` of its latest handshake."""
+        self.forwarding_ports: dict[str, int] = {}
+        """For each peer: ``forwarding_port`` of its latest handshake."""
         self.handshakes = 0
         """How many handshakes have been accepted, so that what follows from them can be kept until the next."""
         self.lacking_kinds: dict[str, set[str]] = {}
@@ -151,6 +153,7 @@ class PeerIdentities:
         self.has_machine[peer.node_id] = not peer.no_machine
         self.machine_versions[peer.node_id] = peer.machine_version
         self.programs[peer.node_id] = peer.program
+        self.forwarding_ports[peer.node_id] = peer.forwarding_port
         self.handshakes += 1
         self.lacking_kinds.pop(peer.node_id, None)
         if peer.command_kinds and (lacking := {*self._node.command_kinds} - {*peer.command_kinds}):

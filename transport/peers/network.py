@@ -24,10 +24,10 @@ from ...raft.core.messages import (
     StateDigest,
 )
 from ...raft.ports import Clock, PeerHandler, Randomness
-from ..address import Resolver, ThreadResolver, dialable, parse_address
+from ..address import Resolver, ThreadResolver, dialable, format_address, host_of, parse_address
 from ..backoff import SystemRandomness
 from ..connection import FramedConnection
-from ..server import Port
+from ..server import AcceptedConnection, Port
 from ..tls.node import NodeTls
 from ..wire.codec import Hello, Welcome, encode_message
 from ..wire.handshake import AlreadyRunning, LocalNode
@@ -49,7 +49,8 @@ class PeerTransport:
 
     ``listen`` and the values of ``peers`` are ``host:port``; an invalid peer address raises
     :class:`ConfigurationError`. For the instance arguments, see :class:`PeerIdentities`. ``on_failure`` receives errors
-    that are fatal to the node, such as a crashed link task or a failed disk.
+    that are fatal to the node, such as a crashed link task or a failed disk. ``forwarded`` makes the connections that
+    serve the requests which other nodes forward to this port. Without it, they use the client port.
     """
 
     def __init__(
@@ -68,12 +69,18 @@ class PeerTransport:
         on_failure: Callable[[BaseException], None] | None = None,
         log: Any = None,
         tls: NodeTls | None = None,
+        forwarded: Callable[[], AcceptedConnection] | None = None,
     ) -> None:
         for address in peers.values():
             parse_address(address)
         # If both ports listen on a wildcard, each peer fills in the host at which it reaches this node.
         client_address = dialable(node.client_address, node.peer_address, listen) or node.client_address
-        self.node = node._replace(client_address=client_address, explicit=node.peer_address not in ("", listen))
+        self.node = node._replace(
+            client_address=client_address,
+            explicit=node.peer_address not in ("", listen),
+            forwarding_port=0 if forwarded is None else parse_address(listen)[1],
+        )
+        self.forwarded = forwarded
         self.handler = handler
         self.tls = tls
         self.identities = PeerIdentities(self.node, known_instances or {}, remember_instance, on_failure)
@@ -229,6 +236,16 @@ class PeerTransport:
             return dialable(link.client_address, link.address)
         arrived = self._arrived.get(peer)
         return "" if arrived is None else dialable(arrived.client_address, arrived.remote_address())
+
+    def forwarding_address(self, peer: str) -> str:
+        """The address of a peer's peer port; empty unless the peer is known to take forwarded requests there."""
+        if not (port := self.identities.forwarding_ports.get(peer)):
+            return ""
+        if (link := self._links.get(peer)) is not None:
+            return link.address
+        if (arrived := self._arrived.get(peer)) is None:
+            return ""
+        return arrived.hello.peer_address or format_address(host_of(arrived.remote_address()), port)
 
     def sightings(self) -> dict[str, Sighting]:
         """The nodes, including this one, that are reached at an address other than the one on record."""

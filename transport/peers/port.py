@@ -2,21 +2,27 @@
 
 A node normally sends on the connection that it dialled. A joining or lagging node does not know every address yet, so
 it answers such peers on their own connection.
+
+A node that forwards requests dials the same port. Once its hello shows that, the connection is handed over.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from ...base.errors import FrameInvalid
 from ..server import AcceptedConnection, Port
 from ..wire.codec import MESSAGE_TYPES, FrameType, Hello
-from ..wire.handshake import check_is_peer, welcome_to_peer
+from ..wire.handshake import check_is_peer, is_forwarding, welcome_to_peer
 from .link import LinkOwner, PeerLimits
 from .send_queues import SendQueues
 
 
 class ArrivalOwner(LinkOwner, Protocol):
+    forwarded: Callable[[], AcceptedConnection] | None
+    """Makes the connection that serves a node's forwarded requests."""
+
     def greeted(self, hello: Hello) -> None:
         """Check a peer that dialled this node. Raises :class:`HandshakeRefused` or a storage error."""
 
@@ -47,10 +53,12 @@ class PeerConnection(AcceptedConnection):
     def received(self, frame_type: int, body: Any) -> None:
         if self.known and frame_type in MESSAGE_TYPES:
             self._receive(self.peer, body)
-        elif not self.known and frame_type == FrameType.HELLO:
-            self._greet(body)
-        else:
+        elif self.known or self.closed or frame_type != FrameType.HELLO:
             raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on the peer port")
+        elif is_forwarding(body) and self._owner.forwarded is not None:
+            self.hand_over(self._owner.forwarded(), body)
+        else:
+            self._greet(body)
 
     def _check(self, hello: Hello) -> None:
         # Check the certificate first, because the other checks reveal the cluster id in errors and store the peer's

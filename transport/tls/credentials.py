@@ -23,6 +23,7 @@ from .contexts import Files
 from .layer import ClientLayer
 
 if TYPE_CHECKING:  # At run time this import would load structlog, which is slower to import than the whole client.
+    from ..wire.handshake import LocalNode
     from .node import NodeTls
 
 TOKEN_LENGTH_MAX = 1024
@@ -113,7 +114,7 @@ class NodeCredentials(Credentials):
     """The credentials with which a node connects as a client to node ``to``, or to any node.
 
     The node acts as itself, or on behalf of a caller whose token or certificate is given. ``local`` connects to
-    the node itself, and returns None for any other address.
+    the node itself, and returns None for any other address. ``forwarder`` is the node, if it forwards requests.
     """
 
     def __init__(
@@ -124,6 +125,7 @@ class NodeCredentials(Credentials):
         token: str = "",
         on_behalf_of: Certificate | None = None,
         local: Callable[[str], socket.socket | None] = lambda address: None,
+        forwarder: LocalNode | None = None,
     ) -> None:
         # Only a node that accepts plain connections dials without TLS. An attacker who can read that traffic already
         # controls the node, so sending the token adds no risk.
@@ -131,6 +133,7 @@ class NodeCredentials(Credentials):
         self._tls = tls
         self._to = to
         self._local = local
+        self._forwarder = forwarder
         self._on_behalf_of = on_behalf_of
         self._allow_plain = tls is not None and tls.allow_plain and on_behalf_of is None
 
@@ -139,3 +142,10 @@ class NodeCredentials(Credentials):
 
     def _local_socket(self, address: str) -> socket.socket | None:
         return self._local(address)
+
+    def _introduce(self, hello: Hello, address: str, *, encrypted: bool) -> Hello:
+        if (node := self._forwarder) is not None:
+            hello = structs.replace(
+                hello, cluster_id=node.cluster_id, node_id=node.node_id, incarnation=node.incarnation
+            )
+        return super()._introduce(hello, address, encrypted=encrypted)

@@ -84,6 +84,10 @@ class NodeTls:
 
         return ClientLayer(inner, loaded.client, None, check)
 
+    @property
+    def certificate(self) -> Certificate:
+        return self._loaded.certificate
+
     def own_principal(self) -> Principal:
         """The node as a caller of its own port. It has no serial number, so no revocation applies to it."""
         return Principal("certificate", self._node_id, (PEER,))

@@ -75,6 +75,7 @@ class Hello(msgspec.Struct, frozen=True):
     """Empty if a client accepts any cluster."""
     incarnation: int = 0
     node_id: str = ""
+    """The sender. A client has an id, and an ``incarnation``, only if it is a node that forwards requests."""
     instance_id: str = ""
     to_node_id: str = ""
     """The intended recipient; empty if a client accepts any node."""
@@ -125,6 +126,8 @@ class Hello(msgspec.Struct, frozen=True):
     """What else a peer's state machine can do (``runtime/embedding/applying/program.py``)."""
     is_new: bool = False
     """Whether the sender, if it is a founder, gives up when it meets an older cluster (founders.py)."""
+    forwarding_port: int = 0
+    """The number of a peer's peer port, if it takes forwarded requests there. Up to 0.7.0, peers do not."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
@@ -159,6 +162,7 @@ class Welcome(msgspec.Struct, frozen=True):
     reports: bool = False
     drills: bool = False
     program: bytes = b""
+    forwarding_port: int = 0
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

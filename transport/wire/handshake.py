@@ -82,7 +82,8 @@ class LocalNode(NamedTuple):
     machine_version: int = 0
     command_kinds: tuple[str, ...] = ()
     program: bytes = b""
-    """See :class:`~.codec.Hello`."""
+    forwarding_port: int = 0
+    """For these, see :class:`~.codec.Hello`."""
 
     @property
     def bootstrap_digest(self) -> str:
@@ -125,6 +126,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         machine_version=local.machine_version,
         command_kinds=local.command_kinds,
         program=local.program,
+        forwarding_port=local.forwarding_port,
     )
 
 
@@ -217,6 +219,24 @@ def check_client_hello(local: LocalNode, hello: Hello) -> None:
         )
     if hello.to_node_id and hello.to_node_id != local.node_id:
         raise HandshakeRefused(f"the client asks for node {hello.to_node_id}, but this is {local.node_id}")
+
+
+def is_forwarding(hello: Hello) -> bool:
+    """Whether the sender says that it is a node which forwards requests."""
+    return hello.role == CLIENT and bool(hello.node_id)
+
+
+def is_for_another(hello: Hello) -> bool:
+    """Whether a forwarding node acts for a caller of its HTTP port, and not for itself."""
+    return bool(hello.token) or hello.on_behalf_of is not None
+
+
+def check_forwarding_hello(local: LocalNode, hello: Hello) -> None:
+    """Check a forwarding node's ``Hello``, beyond :func:`check_client_hello`. Raises :class:`HandshakeRefused`.
+
+    A restored cluster or a drill may have taken over the address, and must not get the writes of the original.
+    """
+    _check_cluster(local, hello.cluster_id, hello.incarnation, hello.node_id)
 
 
 def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: int = 0) -> None:

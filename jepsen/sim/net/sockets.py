@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from ..loop import SimLoop
 
@@ -37,6 +37,9 @@ class Socket(asyncio.Transport):
         for end in (server, self):
             end.protocol.connection_made(end)
         return self, self.protocol
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self.protocol = cast(asyncio.Protocol, protocol)
 
     def _send(self, deliver: Callable[..., None], *arguments: object) -> None:
         now_ns = self._loop.agenda.now_ns
