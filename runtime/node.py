@@ -114,6 +114,7 @@ class Server(ConfiguredNode):
             tls_status=lambda: tls_status(configuration, self.tls),
             configuration_status=self._configuration_status,
             configuration_checks=self._further_checks,
+            priority=lambda: self.configuration.node.priority,
             handlers=(self.reloader,),
             machine=extensions.machine,
             proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,

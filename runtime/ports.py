@@ -89,6 +89,8 @@ class Ports:
     configuration_status: Callable[[], ConfigurationStatus] = ConfigurationStatus
     configuration_checks: Callable[[], dict[str, Check]] = dict
     """Returns additional checks that must pass for the node to be ready."""
+    priority: Callable[[], int] = int
+    """The node's ``node.priority``, which a reload may change."""
     handlers: tuple[object, ...] = ()
     """Further objects that serve admin methods."""
     core: Callable[..., Raft] = Raft

@@ -24,7 +24,8 @@ def applicable(running: NodeConfiguration, read: NodeConfiguration) -> tuple[Nod
             f"the file is for node {read.node.id} of cluster {read.cluster.id}, "
             f"but this is node {running.node.id} of cluster {running.cluster.id}"
         )
-    node = replace(running.node, log_level=read.node.log_level, definitions=read.node.definitions)
+    new = read.node
+    node = replace(running.node, log_level=new.log_level, definitions=new.definitions, priority=new.priority)
     wanted = replace(running, node=node, peers=read.peers, resources=read.resources, sources=read.sources)
     differing = [
         f"{section}.{key}"
@@ -42,6 +43,7 @@ def parts_of(configuration: NodeConfiguration) -> dict[str, Any]:
         **{f"sources.{name}": each for name, each in configuration.sources.items()},
         **{f"peers.{name}": each for name, each in configuration.peers.items()},
         "node.log_level": configuration.node.log_level,
+        "node.priority": configuration.node.priority,
     }
 
 

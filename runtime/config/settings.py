@@ -78,6 +78,9 @@ class NodeSection:
         "http_require_credential", BOOL, "refuse anonymous callers of the HTTP API, on loopback too", default=False
     )
     insecure: bool = setting("insecure", BOOL, "accept plain connections beyond loopback as safe", default=False)
+    priority: int = setting(
+        "priority", count(0, 1000), "a leader hands over to a fit voter with a higher priority", default=0
+    )
     log_level: str = setting(
         "log_level", choice("debug", "info", "warning", "error"), "minimum level logged to stderr", default="info"
     )

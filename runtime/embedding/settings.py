@@ -73,6 +73,8 @@ class NodeSettings:
     tls: TlsSettings = field(default_factory=TlsSettings)
     insecure: bool = False
     """Declare that connections without TLS are safe even on addresses other than loopback."""
+    priority: int = 0
+    """From 0 to 1000. A leader hands over to a voter with a higher priority that has been ready for a while."""
     heartbeat_s: Duration = 0.1
     election_timeout_s: Duration = 1.0
     snapshot_entries: int = 100_000
@@ -110,6 +112,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             http=settings.http,
             http_require_credential=settings.http_require_credential,
             insecure=settings.insecure,
+            priority=settings.priority,
             # Keep successes out of the application's log.
             log_commands=Lines.UNSUCCESSFUL.value,
         ),
@@ -183,6 +186,7 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "http": ("node.http", _as_is),
     "http_require_credential": ("node.http_require_credential", bool),
     "insecure": ("node.insecure", bool),
+    "priority": ("node.priority", _as_is),
     "heartbeat_s": ("raft.heartbeat", _duration),
     "election_timeout_s": ("raft.election_timeout", _duration),
     "snapshot_entries": ("snapshots.entries", _count),

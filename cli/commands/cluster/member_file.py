@@ -23,7 +23,7 @@ from .member import check_new_node, members_of
 OWN_TABLES = frozenset({"cluster", "node", "peers", "tls"})
 """The TOML tables that differ between nodes. The rest of the file is copied verbatim, with comments."""
 
-_OWN_KEYS = frozenset({"id", "data_dir", "peer", "advertise", "listen_beyond_loopback", "client", "http"})
+_OWN_KEYS = frozenset({"id", "data_dir", "peer", "advertise", "listen_beyond_loopback", "client", "http", "priority"})
 _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 
 
