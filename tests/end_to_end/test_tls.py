@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import re
 from contextlib import suppress
 
 import pytest
@@ -149,3 +150,25 @@ async def test_tls_cluster_adds_a_node_replaces_its_ca_and_is_restored(make_clus
         with SyncClient([cluster.endpoints[node]], credentials=cluster.credentials) as blocking:
             assert blocking.submit(next(endless())).replayed
         cluster.kill(node)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_member_remove_prints_the_command_that_ends_the_rights_of_the_node(make_cluster, is_lost):
+    cluster = make_cluster(**steady(), tls=True)
+    cluster.start()
+    await cluster.all_ready()
+    leader = (await cluster.leader())["node_id"]
+    removed = next(node for node in cluster.nodes if node != leader)
+    if is_lost:
+        await cluster.stop(removed)
+    files = cluster.folder / "tls" / removed
+    as_removed = f"member list --cert {files}.crt --key {files}.key --endpoints {cluster.endpoints[leader]}"
+
+    assert "keeps all its rights" in await command(cluster, f"member remove {removed} --dry-run")
+    said = await command(cluster, f"member remove {removed} --yes")
+    remedy = re.search("until you run:  fencepost (cert revoke .+)", said)[1]
+    assert remedy.split()[2] == (removed if is_lost else f"0x{describe(files.with_suffix('.crt'))['serial']}")
+    await command(cluster, as_removed)
+    await command(cluster, remedy)
+    assert "revoked" in await command(cluster, as_removed, code=9)
+    await command(cluster, 'submit ledger credit {"cents":1}')

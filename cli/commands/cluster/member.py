@@ -24,6 +24,7 @@ from ....api.method import R, Request, to_wire
 from ....api.status import GetStatus, Status
 from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
 from ....base.settings import parse_address, parse_name
+from ....base.values import suggested
 from ....raft.reports import Consistency
 from ....transport.address import is_wildcard
 from ....transport.client.api import Client
@@ -37,6 +38,8 @@ CHANGE_TIMEOUT_S = 60.0
 """The default --timeout of a change, long enough for a new node to catch up."""
 SILENT_S = 5.0
 """A member that has not answered the leader for more than this many seconds counts as down."""
+SERIAL_TIMEOUT_S = 2.0
+"""How long a node that is to be removed has to tell the serial number of its certificate."""
 NOT_IN_THIS_TERM = "not in this term"
 
 _CHANGE_COLUMNS = (
@@ -239,7 +242,8 @@ def promote(session: Session, node: str, dry_run: bool) -> None:
 @subcommand(
     examples=("fencepost member remove n2 --dry-run", "fencepost member remove n2 --yes"),
     help="Remove a node permanently: its id cannot be reused. Shows the consequences and asks first. A leader "
-    "transfers leadership before it is removed. Stop the node's process afterwards.",
+    "transfers leadership before it is removed. Afterwards, stop the node's process, and with TLS revoke its "
+    "certificate.",
 )
 @click.argument("node", shell_complete=member_names)
 @dry_run_option
@@ -249,8 +253,9 @@ def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S).members
     plan = change(session, RemoveMember(node, dry_run=True), deadline)
     warnings = consequences(members, plan.configuration, node)
+    certificate = _certificate_warnings(session, node)
     if dry_run:
-        show_change("remove", node, "none", plan, warnings)
+        show_change("remove", node, "none", plan, [*warnings, *certificate])
         return
     for warning in warnings:
         session.render.warning(warning)
@@ -262,7 +267,19 @@ def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
         moved = change(session, TransferLeader(), deadline)
         session.render.notice(f"{moved.leader} leads now, in term {moved.term}")
     done = change(session, RemoveMember(node), deadline)
-    show_change("remove", node, "none", done)
+    show_change("remove", node, "none", done, certificate)
+
+
+def _certificate_warnings(session: Session, node: str) -> list[str]:
+    """A certificate's role ``peer`` allows everything, whether or not its node is a member."""
+    leader = _status_of_leader(session)
+    if not (leader.tls.mode in ("optional", "required") if leader else session.settings.ca):
+        return []
+    # The serial number works on any machine, and the name only beside the certificate's file.
+    view = session.run(lambda client: survey(client, session.settings, SERIAL_TIMEOUT_S))
+    own = (each for each in view.statuses if (each.node_id, each.cluster_id) == (node, view.cluster_id))
+    revoke = suggested("cert revoke", next((f"0x{each.tls.serial}" for each in own if each.tls.serial), node))
+    return [f"the certificate of {node} keeps all its rights after the removal, until you run:  {revoke}"]
 
 
 def consequences(members: Sequence[Member], after: Membership, node: str) -> list[str]:
