@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
+from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
-from ..base.errors import ResourceUnavailable
+from ..base.errors import ConfigurationError, ResourceUnavailable
 from ..base.token import FencingToken
 from .resource import Attempt, Found, Guarantee, Resource
 from .sighting import Sighting
@@ -25,6 +27,10 @@ class Occupied(ResourceUnavailable):
     """Handlers are using all of a ledger's connections, so nothing was tried. This is not an outage: ask again."""
 
 
+class EffectUnusable(ConfigurationError):
+    """One effect can never work as it is defined. If ``open`` raises this, the other effects are ready for use."""
+
+
 class Capabilities:
     """What a resource can say and do beyond :class:`Resource`. The built-in adapters inherit it."""
 
@@ -38,6 +44,10 @@ class Capabilities:
     """How long to retry if no attempt limit is set; 0 if only the default limit applies."""
     missing_effects: frozenset[str] = frozenset()
     """The effects that the target cannot execute yet, for the status. Readable from any thread."""
+    unusable_effects: Mapping[str, str] = MappingProxyType({})
+    """The effects whose commands must wait, each with the reason. It is replaced as a whole, because any thread may
+    read it. While it is not empty, the leader calls ``open`` from time to time, which examines these effects again.
+    """
     status_warning: Any = ""
     """A fault that does not stop the resource, for the status. It may be a property. Readable from any thread."""
     one_per_lane = False
@@ -124,6 +134,12 @@ _OLDER_NAMES = {"dedupes_by_position": "dedupes_by_place", "refusal_is_definite"
 def capabilities(resource: Resource) -> Capabilities:
     """The resource's optional members. Each is read when it is used, because a claim may change it."""
     return resource if isinstance(resource, Capabilities) else cast(Capabilities, _Undeclared(resource))
+
+
+async def open_resource(resource: Resource) -> None:
+    """Open a resource, and accept that some of its effects are unusable."""
+    with suppress(EffectUnusable):
+        await resource.open()
 
 
 def overlooks_repeats(resource: Resource) -> bool:

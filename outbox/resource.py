@@ -189,8 +189,10 @@ class Resource(Protocol):
     :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
     for an outage. Other exceptions count against the command that causes them.
 
-    Seven members are optional. ``status_warning``: a fault that does not stop the resource, for the status.
+    Eight members are optional. ``status_warning``: a fault that does not stop the resource, for the status.
     ``missing_effects``: the effects that the target cannot execute yet, for the status.
+    ``unusable_effects``: a mapping from each effect that cannot work as it is defined to the reason. Their commands
+    wait, and ``open`` is called again from time to time, also during other calls, to bring the mapping up to date.
     ``remedy(error)``: what an operator can do about an outcome's error, or "".
     ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
     deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.

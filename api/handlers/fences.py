@@ -9,7 +9,7 @@ from functools import partial
 from ...base.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
 from ...base.logs import get_logger
 from ...base.replies import Reply, Token
-from ...outbox.capabilities import capabilities
+from ...outbox.capabilities import capabilities, open_resource
 from ...outbox.dispatch.authority import Authority
 from ...outbox.dispatch.calls.batch import checked_fence, text_of
 from ...outbox.dispatch.calls.runtime import EffectsRuntime
@@ -41,10 +41,12 @@ class FenceCalls:
 
     @serves(GetEffectFields)
     def fields(self, request: GetEffectFields, reply: Reply[EffectFields]) -> None:
-        resource = self._effects.resources.get(request.resource)
-        if resource is None or request.effect not in resource.effects:
+        managed = self._effects.managed.get(request.resource)
+        if managed is None or request.effect not in managed.definition.effects:
             raise NotFound(f"this node has no effect {request.effect!r} of a resource {request.resource!r}")
-        reply(EffectFields(sorted(capabilities(resource)._required_fields(request.effect))), None)
+        is_built = request.effect not in managed.definition.left_out
+        fields = capabilities(managed.resource)._required_fields(request.effect) if is_built else ()
+        reply(EffectFields(sorted(fields)), None)
 
     @serves(GetFences)
     def fences(self, request: GetFences, reply: Reply[Fences]) -> None:
@@ -71,7 +73,7 @@ class FenceCalls:
             async def ask(name: str = name, resource: Resource = resource) -> Fence | None:
                 await self._effects.permits.admit(name, resource)
                 async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r} when asked for its fence"):
-                    await resource.open()
+                    await open_resource(resource)
                     return checked_fence(name, await resource.fence())
 
             self._effects.runtime.run(ask, partial(answered, name))
@@ -125,7 +127,7 @@ class ModeCalls:
 
         async def ask() -> ResourceMode:
             await self._permits.admit(name, resource)
-            await resource.open()
+            await open_resource(resource)
             if not wanted or authority is None:
                 report = await found.mode()
             else:
@@ -143,7 +145,7 @@ async def release(resource: Resource, authority: Authority | None, owner: str) -
             f"resource {name!r} is of kind {resource.kind} and has no ledger that fencepost can release",
             next_step="reset the fence in the system that stores it, or use another resource name",
         )
-    await resource.open()
+    await open_resource(resource)
     found = await resource.foreign_fence()
     released = False
     if owner:

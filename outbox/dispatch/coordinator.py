@@ -134,6 +134,11 @@ class EffectsCoordinator(LoopObserver):
         """The adapters that are in use. Readable from any thread."""
         return {name: managed.resource for name, managed in self.managed.copy().items()}
 
+    @property
+    def defined_effects(self) -> dict[str, frozenset[str]]:
+        """The effects of each resource, including the unusable ones."""
+        return {name: managed.definition.effects for name, managed in self.managed.items()}
+
     # -- LoopObserver -----------------------------------------------------------------------------
 
     def role_changed(self, change: RoleChange) -> None:
@@ -272,7 +277,7 @@ class EffectsCoordinator(LoopObserver):
             kind=resource.kind,
             guarantee=resource.guarantee.value,
             guarantee_reason=str(capabilities(resource).guarantee_reason or ""),
-            effects=sorted(resource.effects),
+            effects=sorted(managed.definition.effects),
             missing_effects=sorted(missing) or UNSET,
             warning=(session and str(capabilities(resource).status_warning)) or UNSET,
             activation=(session.state if session else ActivationState.FOLLOWER).value,
@@ -304,7 +309,7 @@ class EffectsCoordinator(LoopObserver):
         managed = self.managed.get(command.resource)
         if managed is None:
             return f"this node has no resource {command.resource!r}"
-        if command.effect not in managed.resource.effects:
+        if command.effect not in managed.definition.effects:
             return f"this node's resource {command.resource!r} has no effect {command.effect!r}"
         name = command.resource
         if name in self._context.pauses():
@@ -319,6 +324,8 @@ class EffectsCoordinator(LoopObserver):
             return ""  # It waits for an operator or a query, and not for the activation that follows every election.
         if session.state is not ActivationState.ACTIVE:
             return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
+        if reason := session.unusable.reasons.get(command.effect, ""):
+            return f"its effect {command.effect!r} is unusable: {reason}"
         if session.dispatcher.queue.awaits_clearance(command):
             return unread_reason(self._context.gate.late_source)
         return ""
@@ -352,7 +359,7 @@ class EffectsCoordinator(LoopObserver):
     def lacks_effect(self, command: CommandRecord) -> bool:
         """Whether this node defines the command's resource, but not its effect."""
         managed = self.managed.get(command.resource)
-        return managed is not None and command.effect not in managed.resource.effects
+        return managed is not None and command.effect not in managed.definition.effects
 
     def has_resource(self, name: str) -> bool:
         return name in self.managed

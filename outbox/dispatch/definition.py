@@ -20,3 +20,9 @@ class Definition:
     activation: ActivationPolicy = field(default_factory=ActivationPolicy)
     on_end: Mapping[str, AnyOnEnd] = field(default_factory=dict)
     """The follow-up of each effect that has one."""
+    left_out: Mapping[str, str] = field(default_factory=dict)
+    """The effects that are defined, but with which the adapter could not be built, each with the reason."""
+
+    @property
+    def effects(self) -> frozenset[str]:
+        return frozenset((*self.resource.effects, *self.left_out))

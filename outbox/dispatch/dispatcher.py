@@ -95,7 +95,7 @@ class Dispatcher:
         self._on_success = on_success
         self._ledger = ledger
         self.queue = DispatchQueue(
-            resource.effects,
+            managed.definition.effects,
             dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK,
             one_per_lane=capabilities(resource).one_per_lane,
         )

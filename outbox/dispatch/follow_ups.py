@@ -84,7 +84,8 @@ class FollowUps:
         # Keep the recorded definitions of effects that this node lacks, because this node can still cancel or expire
         # their commands. The kept definitions cannot form a cycle with this node's own, which only name effects that
         # it has. A resource that is draining for a reload keeps its definitions too, until its running calls end.
-        settled = {name: each.resource.effects for name, each in self._context.resources.items() if not each.outgoing}
+        resources = self._context.resources
+        settled = {name: each.definition.effects for name, each in resources.items() if not each.outgoing}
         kept = {
             (name, effect): on_end for (name, effect), on_end in current.items() if effect not in settled.get(name, ())
         }

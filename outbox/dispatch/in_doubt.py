@@ -95,6 +95,8 @@ class InDoubtResolver:
         def answered(answer: Answered | None, error: BaseException | None) -> None:
             if error is not None or answer is QUERY_FAILED:
                 self._ledger.query_failed()
+            elif answer and answer.found is Found.UNKNOWN and self._is_unusable(command.effect):
+                answer = QUERY_FAILED  # The query may be what is unusable, and may know more once it is repaired.
             if error is not None:
                 _LOG.warning(
                     "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
@@ -122,6 +124,12 @@ class InDoubtResolver:
         if may_arrive or predates_guarantee(self._context.machine, command):
             return False
         return resource.absence_is_final
+
+    def _is_unusable(self, effect: str) -> bool:
+        return (
+            effect in self._managed.definition.left_out
+            or effect in capabilities(self._managed.resource).unusable_effects
+        )
 
     def _paused(self) -> bool:
         return self._managed.resource.name in self._context.pauses()

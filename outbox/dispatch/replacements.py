@@ -60,7 +60,8 @@ class Replacements:
         for name in list(self.waiting):
             old, session = self._context.resources.get(name), tenure.session(name) if tenure else None
             # Wait for running calls, including any that this node started in an earlier term.
-            if (old and old.executing) or (session and (session.claiming or not session.dispatcher.idle)):
+            is_opening = session and (session.claiming or session.unusable.is_checking)
+            if (old and old.executing) or is_opening or (session and not session.dispatcher.idle):
                 continue
             new = self.waiting.pop(name)
             self._replace(name, old, new)

@@ -12,7 +12,7 @@ from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FenceError, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
 from ...base.token import FIRST_INCARNATION
-from ..capabilities import Capabilities, Occupied, capabilities
+from ..capabilities import Capabilities, Occupied, capabilities, open_resource
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
 from ..state.codec import Activation
@@ -37,6 +37,7 @@ from .proposing import propose
 from .pruning import Pruner
 from .restored_lanes import RestoredLanes
 from .scans import Scan, in_slices
+from .unusable import UnusableEffects
 
 _LOG = get_logger("fencepost.effects")
 
@@ -73,6 +74,7 @@ class ResourceSession:
         self.ledger_check = check = LedgerCheck(context, self.resource, authority, self._trouble)
         self.ledger_check.require()
         self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded, check)
+        self.unusable = UnusableEffects(context, managed.definition, self.dispatcher)
         self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble, check)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self._inactive_since: int | None = None
@@ -222,10 +224,17 @@ class ResourceSession:
         if self._managed.outgoing and self.state is ActivationState.ACTIVE:
             self.enter(ActivationState.DRAINING)
         check_ns = self.ledger_check.pump(now_ns) if self.state is ActivationState.ACTIVE else 0
+        if self.state is ActivationState.ACTIVE and not self._was_paused:
+            check_ns = _earliest(check_ns, self.unusable.pump(now_ns))
         due_ns = self.dispatcher.pump()
         if self.dispatcher.restored and not self.dispatcher.paused:
             self.dispatcher.restored.pump()
-        return min(check_ns, due_ns or check_ns) if check_ns else due_ns
+        return _earliest(check_ns, due_ns)
+
+    def check_effects(self) -> None:
+        """Examine the unusable effects again now. A resource that is not active does that with its next claim."""
+        if self.state is ActivationState.ACTIVE and not self._managed.outgoing:
+            self.unusable.check()
 
     def facts(self, now_ns: int) -> DispatchFacts:
         context, queue, breakers = self._context, self.dispatcher.queue, self.dispatcher.breakers
@@ -244,6 +253,7 @@ class ResourceSession:
             overdue_call=self.resource._overdue_call() if isinstance(self.resource, Capabilities) else "",
             unread_source=context.gate.late_source if queue.uncleared_ns else "",
             undefined_effect=queue.undefined_effect(now_ns),
+            unusable_effects=self.unusable.facts(now_ns),
             held=self.ledger_check.held,
             held_ns=now_ns - self.ledger_check.held_since_ns,
             restored_lane=self.dispatcher.restored.waiting_since(now_ns - LATELY_NS)
@@ -332,7 +342,7 @@ class ResourceSession:
                 self._before = None
                 _LOG.info("before_activation_succeeded", **self._log_fields)
             async with bounded(ANSWER_TIMEOUT_S, f"resource {self.name!r} to the claim of {token}"):
-                await resource.open()
+                await open_resource(resource)
                 # The ledger records each refused claim, so only the fence is read until that has changed.
                 fence = checked_fence(self.name, await resource.fence()) if self._overtaken else None
                 if self._overtaken and fence and fence.token.incarnation > token.incarnation:
@@ -376,6 +386,7 @@ class ResourceSession:
                 self._trouble(error)
             return
         self.last_error, self._overtaken = "", None
+        self.unusable.follow()
         self._context.gate.claim_accepted(self.name, capabilities(self.resource)._has_ledger)
         self.ledger_check.require()
         self.enter(ActivationState.RECONCILING)
@@ -447,6 +458,11 @@ class ResourceSession:
             reason = f"required resource {self.name} is not active: {self.last_error}"
             self._context.step_down_reasons[self.name] = reason
             self._context.node_loop.wake()
+
+
+def _earliest(first_ns: int, second_ns: int) -> int:
+    """The earlier of two times, of which 0 means never."""
+    return min(first_ns, second_ns) if first_ns and second_ns else first_ns or second_ns
 
 
 def _placed_after(pending: dict[int, CommandRecord], place: int) -> list[CommandRecord]:

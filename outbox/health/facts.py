@@ -34,6 +34,15 @@ class Hold(NamedTuple):
     """Since when the relay has left rows in the table because of the resource ``full``."""
 
 
+class UnusableEffect(NamedTuple):
+    """An effect that cannot be executed as it is defined."""
+
+    effect: str
+    reason: str
+    waiting: CommandRecord | None
+    """A due command that waits for it."""
+
+
 @dataclass(slots=True, kw_only=True)
 class CallFacts:
     """The outcomes of a resource's recent calls."""
@@ -69,6 +78,7 @@ class DispatchFacts:
     unread_source: str
     """A source that has to be read for cancellations before a due command may start."""
     undefined_effect: str
+    unusable_effects: Sequence[UnusableEffect] = ()
     held: Cause | None = None
     """Why no command starts on the server that the resource's ledger reaches, and for how long that has been so."""
     held_ns: int = 0

@@ -42,6 +42,7 @@ _REDO_REMEDY = (
     f"rows with {EFFECT_LOST} go on once their effects are redone or given up; see:  fencepost cluster losses"
 )
 _UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
+_UNUSABLE_REMEDY = "add what it lacks, or correct its definition and run:  fencepost node reload"
 
 
 def assess(facts: Facts) -> list[Finding]:
@@ -187,6 +188,7 @@ def known_causes(facts: Facts) -> Iterator[Finding]:
         yield found(Severity.NOTICE, "starting", "the new leader has not examined its commands yet")
     for name, resource in facts.resources.items():
         yield from _of_resource(name, resource)
+        yield from _unused_effects(name, resource)
     for name, source in facts.sources.items():
         yield from _of_source(name, source, facts)
 
@@ -200,6 +202,7 @@ def _of_resource(name: str, resource: ResourceFacts) -> Iterator[Finding]:
         yield found(Severity.FAILING, "hung", resource.hung, "restart the process")
     if resource.dispatch and not resource.pause:
         yield from _of_calls(name, resource.dispatch)
+        yield from _held_by_effects(name, resource.dispatch)
         yield from _hindrances(name, resource.dispatch)
 
 
@@ -216,6 +219,22 @@ def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
         yield found(Severity.FAILING, "errors")
     elif seen.breaker_holds or calls.transient_failures > tolerated or (seen.due and calls.last_call_failed):
         yield found(Severity.DEGRADED, "errors")
+
+
+def _held_by_effects(name: str, seen: DispatchFacts) -> Iterator[Finding]:
+    for effect, reason, waiting in seen.unusable_effects:
+        if waiting:
+            message = f"commands wait for the effect {effect!r}, which is unusable: {reason}"
+            command = waiting.operation_id
+            yield Finding("resource", name, Severity.DEGRADED, "unusable-effect", message, _UNUSABLE_REMEDY, command)
+
+
+def _unused_effects(name: str, resource: ResourceFacts) -> Iterator[Finding]:
+    """An unusable effect that holds back no work fails no check."""
+    for effect, reason, waiting in resource.dispatch.unusable_effects if resource.dispatch else ():
+        if resource.pause or not waiting:
+            message = f"the effect {effect!r} is unusable: {reason}"
+            yield Finding("resource", name, Severity.NOTICE, "unusable-effect", message, _UNUSABLE_REMEDY)
 
 
 def _hindrances(name: str, seen: DispatchFacts) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
-from ...outbox.capabilities import Occupied
+from ...outbox.capabilities import EffectUnusable, Occupied
 
 
 class OtherServer(ResourceUnavailable):
@@ -47,13 +47,18 @@ def misconfigured(resource: str, why: str, next_step: str = "") -> Configuration
     return ConfigurationError(f"resource {resource!r}: {why}", next_step=next_step)
 
 
-def unusable(resource: str, effect: str, subject: str, why: object, *tried: str) -> ConfigurationError:
+def unusable(resource: str, effect: str, subject: str, why: object, *tried: str) -> EffectUnusable:
     """The error for an effect that can never work. ``subject`` is a phrase such as "SQL is" or "steps are"."""
-    return ConfigurationError(
+    return EffectUnusable(
         f"resource {resource!r}, effect {effect!r}: the {subject} not usable: {why}",
         tried=tried,
         next_step=f"correct {subject.split()[0].lower()} under [resources.{resource}.effects.{effect}]",
     )
+
+
+def reason_of(error: ConfigurationError, resource: str, effect: str) -> str:
+    """The message of an error about an effect, without the names with which it begins."""
+    return error.message.removeprefix(f"resource {resource!r}, effect {effect!r}: ")
 
 
 def library(resource: str, kind: str, module: str) -> Any:

@@ -67,7 +67,10 @@ class NatsResource(LocalFenceAdapter):
         return self._templates[effect].required_fields()
 
     async def open(self) -> None:
-        """Does nothing, because connections are made on demand."""
+        """Connections are made on demand, so this only looks whether the stream now takes the unusable effects."""
+        if self.unusable_effects:
+            async with self._connection() as connection:
+                await self._read_stream(connection)
 
     async def close(self) -> None:
         await self._pool.close()
@@ -108,6 +111,11 @@ class NatsResource(LocalFenceAdapter):
         if config.get("no_ack") or not config.get("duplicate_window"):
             raise NotDelivered("it must acknowledge messages and have a duplicate window")
         self._subjects, self._window_ns = config.get("subjects", []), config["duplicate_window"]
+        self.unusable_effects = {
+            effect: f"stream {self._stream} does not include the subject {each.pattern!r}"
+            for effect, each in self._templates.items()
+            if not self._covers(each.pattern)
+        }
         durable = (config["storage"], config["retention"]) == ("file", "limits")
         self.guarantee_reason = (
             ""

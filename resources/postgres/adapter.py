@@ -42,7 +42,7 @@ from .batch import Batch
 from .catalog import Catalog, Migrated
 from .connection import PostgresBounds, PostgresConnection, Session
 from .effect import Statement
-from .errors import sqlstate
+from .errors import Cause, cause_of, sqlstate
 from .guard import Guard
 from .ledger_connection import LedgerConnection
 from .reader import LedgerReader
@@ -121,19 +121,31 @@ class PostgresResource(LedgerAdapter):
     async def open(self) -> None:
         """Connect, create the ledger, execute the schema and check every statement.
 
-        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`.
+        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. :class:`EffectUnusable` comes last.
         """
         async with self._lock:
-            await self._describe(strictly=True)
+            if self.unusable_effects and await self._connection.open() is self._catalog.described_on:
+                async with self._connection.transaction() as connection:
+                    for effect in self.unusable_effects:
+                        await self._statements[effect].describe(connection)
+            await self._describe()
+            self._note_unusable()
+        for each in self._statements.values():
+            if each.problem and cause_of(each.problem) is not Cause.MISSING:
+                raise each.error(self.unusable_effects[each.effect]) from each.problem
 
-    async def _describe(self, *, strictly: bool = False) -> None:
+    def _note_unusable(self) -> None:
+        statements = self._statements.items()
+        self.unusable_effects = {effect: each.explain(each.problem) for effect, each in statements if each.problem}
+
+    async def _describe(self) -> None:
         """Ask the server for the statements' parameter types again, after a reconnect or a migration.
 
         The fence row is not locked meanwhile.
         """
         if await self._connection.open() is not self._catalog.described_on:
             async with self._connection.transaction() as connection:
-                await self._catalog.describe(connection, strictly=strictly)
+                await self._catalog.describe(connection)
 
     async def _sight(self, *, watch: bool) -> Sighting:
         self._spare.for_drill()
@@ -152,6 +164,8 @@ class PostgresResource(LedgerAdapter):
                 return await self._settle(token, holder, attempts)
             except BatchRefused:
                 singly = OneByOne(attempts)
+            finally:
+                self._note_unusable()  # A batch notices that a table has been altered or dropped.
             for attempt in singly:
                 with singly.deciding():
                     singly.outcomes += await self._settle(token, holder, [attempt])

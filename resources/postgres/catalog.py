@@ -66,23 +66,16 @@ class Catalog:
         """Why a server crash may lose committed effects; empty if there is no such risk."""
         self._unlogged: set[str] = set()
 
-    async def describe(self, session: Session, *, strictly: bool) -> None:
-        """Ask the server for the parameter types of every statement.
-
-        With ``strictly``, SQL that can never work raises :class:`ConfigurationError`.
-        """
+    async def describe(self, session: Session) -> None:
+        """Ask the server for the parameter types of every statement."""
         await install_codecs(session.driver)
         self._definitions = sorted(await session.fetchval(f"SELECT {self._read_definitions}"))
         for statement in self._statements:
             error = await statement.describe(session)
-            if error is None:
-                continue
-            if cause_of(error) in (Cause.MISSING, Cause.CONTENTION):
+            if error is not None and cause_of(error) in (Cause.MISSING, Cause.CONTENTION):
                 _log.warning(
                     "effect_waits_for_table", resource=self._resource, effect=statement.effect, reason=str(error)
                 )
-            elif strictly:
-                raise statement.error(statement.explain(error)) from error
         self._executed, self._unlogged = set(), set()
         await self._find_unlogged(session)
         self.described_on = session

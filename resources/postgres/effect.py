@@ -14,6 +14,7 @@ from ..common.errors import unusable
 from ..common.sql.named_parameters import number_parameters
 from ..common.sql.values import parameters_of, required_fields, result_keys, result_of
 from .connection import Session
+from .errors import Cause, cause_of
 from .plans import ScaleProbe, plan_of, targets_of
 from .run import Runs
 from .tables import SCHEMA_NAME
@@ -46,6 +47,8 @@ class Statement:
         self._prepared: Any = None
         self._types: list[Type] = []
         self._keys: list[str] = []
+        self.problem: Exception | None = None
+        """The error with which the server last refused to prepare the statement. A lock or a timeout is none."""
         self.runs = Runs(numbered)
         """The form of this statement that executes many attempts in one round trip."""
         if not numbered.words or numbered.words[0].upper() not in _STATEMENTS:
@@ -81,7 +84,9 @@ class Statement:
     async def describe(self, connection: Session) -> Exception | None:
         """Learn each parameter's type, and whether a column would round it. Returns the server's error, if any."""
         if error := await connection.in_savepoint(self._prepare, connection):
+            self.problem = self.problem if cause_of(error) is Cause.CONTENTION else error
             return error
+        self.problem = None
         for index, wanted in enumerate(self._types):
             cast = rf"(\${index + 1}\s*::\s*|cast\s*\(\s*\${index + 1}\s+as\s+)"
             rounded = rf"(round|trunc)\s*\(\s*(cast\s*\(\s*)?\${index + 1}\b|{cast}\w+\s*\("

@@ -12,7 +12,7 @@ from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee
 from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, HandlerAdapter
 from ..common.ledger.query import Lookup
 from ..common.ledger.records import check_fence
-from ..common.outcomes import unknown_effect
+from ..common.outcomes import unknown_effect, waits
 from .around import AroundHook
 from .handler import ClaimHook, Handler, PythonEffect
 from .runner import HandlerRunner, Leader
@@ -57,6 +57,10 @@ class PythonResource(HandlerAdapter):
             name, effects, guarantee=guarantee, concurrency=concurrency, claim=claim, around=around, log=log
         )
 
+    @property
+    def unusable_effects(self) -> Mapping[str, str]:  # type: ignore[override]  # Nothing sets it.
+        return self._runner.unusable
+
     def _overdue_call(self) -> str:
         return self._runner.live.overdue()
 
@@ -67,7 +71,10 @@ class PythonResource(HandlerAdapter):
         return self._runner.effects[effect]._required_fields()
 
     async def open(self) -> None:
-        """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
+        """Import every function. Raises :class:`ConfigurationError`, naming resource and effect.
+
+        If only effects are at fault, they are listed in ``unusable_effects``, and the others can be executed.
+        """
         # Imports execute user code and may block.
         await asyncio.get_running_loop().run_in_executor(self._runner.start(), self._runner.load)
 
@@ -103,6 +110,8 @@ class PythonResource(HandlerAdapter):
         self._runner.open_threads()
         if attempt.effect not in self.effects:
             return unknown_effect(attempt)
+        if reason := self.unusable_effects.get(attempt.effect):
+            return waits(reason)
         leader = Leader(self._cluster_id, token, holder)
         earlier = await self._runner.earlier_outcome(leader, attempt, self._timeout_s(attempt))
         return earlier or await super()._attempt(token, holder, attempt)

@@ -15,9 +15,10 @@ from ...base.logs import get_logger
 from ...base.mailbox import Mailbox
 from ...base.token import FencingToken
 from ...outbox import failures
+from ...outbox.capabilities import EffectUnusable
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent, Retryable
 from ...outbox.resource import Attempt, AttemptOutcome, Guarantee
-from ..common.errors import unavailable
+from ..common.errors import reason_of, unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S
 from ..common.ledger.query import Lookup
 from ..common.outcomes import replayed, succeeded, unknown, waits
@@ -73,6 +74,8 @@ class HandlerRunner:
         self.effects = dict(effects)
         self.has_claim_hook = bool(claim)
         self.live = LiveCalls()
+        self.unusable: dict[str, str] = {}
+        """The effects whose functions :meth:`load` could not import, each with the reason."""
         self._guarantee = guarantee
         self._concurrency = concurrency
         self._named_claim, self._named_around = claim, around
@@ -88,18 +91,31 @@ class HandlerRunner:
         """What handlers returned after their timeout, for the next attempt: by cluster, operation id and log index."""
 
     def load(self) -> None:
-        """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
-        for effect, each in self.effects.items():
-            handler = self._function(f", effect {effect!r}: handler", each.handler)
-            check_callable(handler)
-            self._handlers[effect] = each._record(handler)
-            if each.query:
-                query = self._function(f", effect {effect!r}: query", each.query)
-                self._queries[effect] = each._record(query, is_query=True)
+        """Import every function. Raises :class:`ConfigurationError`, naming resource and effect.
+
+        If only effects are at fault, the error is :class:`EffectUnusable`, and the other effects can be called.
+        """
         if self._named_claim:
             claim = self._function(": claim hook", self._named_claim)
             self._claim = HandlerRecord(claim, is_async(claim), CLAIM_TIMEOUT_S)
         self._around[:] = [self._function(": around hook", each) for each in self._named_around]
+        errors = {}
+        for effect, each in self.effects.items():
+            try:
+                self._load_effect(effect, each)
+            except ConfigurationError as error:
+                errors[effect] = error
+        self.unusable = {effect: reason_of(error, self.name, effect) for effect, error in errors.items()}
+        if first := next(iter(errors.values()), None):
+            raise EffectUnusable(first.message, next_step=first.next_step) from first
+
+    def _load_effect(self, name: str, effect: PythonEffect) -> None:
+        handler = self._function(f", effect {name!r}: handler", effect.handler)
+        check_callable(handler)
+        self._handlers[name] = effect._record(handler)
+        if effect.query:
+            query = self._function(f", effect {name!r}: query", effect.query)
+            self._queries[name] = effect._record(query, is_query=True)
 
     def start(self) -> ThreadPoolExecutor:
         """Create the thread pool, whose threads start on demand. Safe to call twice."""

@@ -111,6 +111,9 @@ class RedisResource(LedgerAdapter):
         async with self._lock:
             await self._connection.open()
             self._warn()
+            templates = self._templates.items()
+            arities = await self._connection.arities({name for _, each in templates for name, _ in each.lengths})
+            self.unusable_effects = {effect: why for effect, each in templates if (why := each.misfit(arities))}
 
     def _warn(self) -> None:
         reason = self.guarantee_reason

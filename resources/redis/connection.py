@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cache
 from typing import Any
 
@@ -106,6 +106,18 @@ class RedisConnection:
         """Note whether the server has replicas. ``info`` is the reply to ``INFO replication``, or empty if denied."""
         if info:
             self.replicated = _is_replicated(_fields(info))
+
+    async def arities(self, commands: Collection[str]) -> dict[str, int]:
+        """How many words each command takes, its name included, as far as the server tells. -N means N or more."""
+        await self.open()
+        try:
+            reply = await self.call("COMMAND", "INFO", *commands) if commands else []
+        except BaseException as error:
+            if _is_answer(error):
+                return {}
+            await self.drop()
+            raise self._translate(error, "fails", Outcome.RETRY) from error
+        return {each[0].decode().upper(): each[1] for each in reply if isinstance(each, list)}
 
     async def _cannot_undo(self) -> str:
         from redis.exceptions import NoPermissionError, ResponseError

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -56,6 +56,8 @@ class Template:
         if not commands:
             raise self._error("there is no command")
         self._commands = [self._parse(words) for words in commands]
+        self.lengths = [(words[0].upper(), len(words)) for words in commands]
+        """The name of each Redis command, and its number of words, which no payload changes."""
         self.undo_commands = {needed for words in commands[:-1] for needed in undo_commands(words[0].upper())}
         """The Redis commands that the server must allow, so that a failed effect can be rolled back."""
 
@@ -70,6 +72,15 @@ class Template:
             return [payload_template.Template(word, _argument) for word in (name, *words[1:])]
         except ValueError as error:
             raise self._error(f"{shown!r}: {error}") from error
+
+    def misfit(self, arities: Mapping[str, int]) -> str:
+        """Names a Redis command that has the wrong number of arguments. Empty if there is none."""
+        for name, length in self.lengths:
+            arity = arities.get(name, length)
+            if length < abs(arity) or length > arity > 0:
+                needed = f"{'at least ' * (arity < 0)}{abs(arity) - 1} argument{'s' * (abs(arity) != 2)}"
+                return f"{name} needs {needed}, but has {length - 1}"
+        return ""
 
     def required_fields(self) -> set[str]:
         return required_fields(*(word for command in self._commands for word in command))

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.token import FencingToken
-from ...outbox.capabilities import Success
+from ...outbox.capabilities import EffectUnusable, Success
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
@@ -105,7 +105,7 @@ class SqliteResource(LedgerAdapter):
     async def open(self) -> None:
         """Open or create the file, execute the schema and check every statement.
 
-        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`.
+        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. :class:`EffectUnusable` comes last.
         """
         self._thread.start()
         await self._thread.call(self._open)
@@ -168,12 +168,26 @@ class SqliteResource(LedgerAdapter):
 
     def _open(self) -> None:
         connection = self._connection.open(create=self._connection.generation == 0)
+        if self.unusable_effects:
+            # The repair may have replaced the file, which only a transaction notices.
+            with self._connection.transaction(write=False) as reading:
+                self._stored_fence(reading)
+        errors = []
         for effect, statement in self._statements.items():
             try:
                 if not statement.checked:
                     statement.check(connection)
             except TableMissing as error:
-                _log.warning("effect_waits_for_table", resource=self.name, effect=effect, reason=str(error))
+                if effect not in self.unusable_effects:
+                    _log.warning("effect_waits_for_table", resource=self.name, effect=effect, reason=str(error))
+            except EffectUnusable as error:
+                errors.append(error)
+        self._note_unusable()
+        if errors:
+            raise errors[0]
+
+    def _note_unusable(self) -> None:
+        self.unusable_effects = {effect: each.problem for effect, each in self._statements.items() if each.problem}
 
     def _release(self, token: FencingToken, holder: str, owner: str) -> bool:
         with self._connection.transaction() as connection:
@@ -242,6 +256,8 @@ class SqliteResource(LedgerAdapter):
             return self._settle(token, holder, attempts)
         except BatchRefused:
             singly = OneByOne(attempts)
+        finally:
+            self._note_unusable()  # A batch notices that a table has been altered or dropped.
         for attempt in singly:
             with singly.deciding():
                 singly.outcomes += self._settle(token, holder, [attempt])

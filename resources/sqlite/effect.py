@@ -12,7 +12,7 @@ from typing import Any
 from ...base.errors import ConfigurationError
 from ...base.settings import PAUSE, SQL, setting
 from ...outbox.resource import Attempt
-from ..common.errors import unusable
+from ..common.errors import reason_of, unusable
 from ..common.sql.values import columns_of, parameters_of, required_fields, result_keys, result_of
 from ..common.templates.template import NotBindable
 from .guard import GUARD_PREFIX
@@ -56,6 +56,8 @@ class Statement:
         self.effect = effect
         self._source = sql.removeprefix("\ufeff")
         self.sql = _PARAMETERS.sub(lambda found: found[0].replace(".", _DOT) if found[1] else found[0], self._source)
+        self.problem = ""
+        """Why the last :meth:`check` has failed; empty if it has not."""
         self._fields: list[str] = []
         """The names of the parameters as the user wrote them."""
         self._names: list[str] | None = None
@@ -77,7 +79,17 @@ class Statement:
         Raises :class:`ConfigurationError` if it can never work, and :class:`TableMissing` if it names a table or column
         that does not exist yet. Commands then wait until it is created.
         """
-        self._names = None
+        self._names, self.problem = None, ""
+        try:
+            self._compile(connection)
+        except TableMissing as error:
+            self.problem = str(error)
+            raise
+        except ConfigurationError as error:
+            self.problem = reason_of(error, self.resource, self.effect)
+            raise
+
+    def _compile(self, connection: sqlite3.Connection) -> None:
         first = _FIRST_WORD.match(self.sql)
         if first is None or first[1].upper() not in _STATEMENTS:
             # Any other statement could end the transaction that the effect shares with the fence check.

@@ -7,10 +7,12 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from ...base.errors import ConfigurationError
 from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ...outbox.resource import Resource
 from ...outbox.state.backlog_limits import Limits
+from ...resources.common.errors import reason_of
 from ...resources.common.on_end import on_end_problems
 from ...resources.common.registration import Finding, ResourceSettings, RetrySettings, burst_of
 from ...resources.registry import calling
@@ -31,14 +33,39 @@ def make_resources(configuration: NodeConfiguration, environment: Mapping[str, s
 
 def make_definitions(configuration: NodeConfiguration, extensions: Extensions) -> dict[str, Definition]:
     """The definitions of the configuration's resources and the program's. Raises :class:`ConfigurationError`."""
-    adapters = make_resources(configuration, os.environ)
-    made = {name: _definition(configuration.resources[name], adapter) for name, adapter in adapters.items()}
+    made = {name: _define(configuration, each) for name, each in configuration.resources.items()}
     made.update(extensions.resources)
     declared = extensions.declared
     return {name: declared[name].amend(each) if name in declared else each for name, each in made.items()}
 
 
-def _definition(settings: ResourceSettings, resource: Resource) -> Definition:
+def _define(configuration: NodeConfiguration, settings: ResourceSettings) -> Definition:
+    """Effects that cannot be compiled are left out of the adapter, so that they do not keep the node from starting."""
+
+    def make(wanted: ResourceSettings) -> Resource:
+        return make_resources(replace(configuration, resources={wanted.name: wanted}), os.environ)[wanted.name]
+
+    try:
+        return _definition(settings, make(settings), {})
+    except ConfigurationError:
+        if not (left_out := _compile_errors(settings)):
+            raise
+    usable = {name: each for name, each in settings.effects.items() if name not in left_out}
+    return _definition(settings, make(replace(settings, effects=usable)), left_out)
+
+
+def _compile_errors(settings: ResourceSettings) -> dict[str, str]:
+    errors = {}
+    for name, effect in settings.effects.items():
+        with calling(settings.kind, settings.name):
+            try:
+                settings.compile(name, effect)
+            except ConfigurationError as error:
+                errors[name] = reason_of(error, settings.name, name)
+    return errors
+
+
+def _definition(settings: ResourceSettings, resource: Resource, left_out: Mapping[str, str]) -> Definition:
     return Definition(
         resource,
         replace(_retry(settings), by_effect={name: _retry(each) for name, each in settings.retry_by_effect.items()}),
@@ -53,6 +80,7 @@ def _definition(settings: ResourceSettings, resource: Resource) -> Definition:
         ),
         ActivationPolicy(settings.required, settings.activation_timeout_ns, settings.before_activation),
         settings.on_end,
+        left_out,
     )
 
 
@@ -94,7 +122,9 @@ class Findings:
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unusable: dict[str, list[str]] = field(default_factory=dict)
-    """By resource, the warnings that prevent the resource from working in this process."""
+    """By resource, the warnings that prevent the resource, or one of its effects, from working in this process."""
+    partly_usable: set[str] = field(default_factory=set)
+    """The resources that have an effect which none of those warnings concerns."""
 
     @property
     def errors(self) -> list[str]:
@@ -113,7 +143,10 @@ def examine(configuration: NodeConfiguration) -> Findings:
     importlib.invalidate_caches()  # A module may have been installed since the last import.
     found = Findings()
     for name, settings in configuration.resources.items():
-        for finding in _findings(name, settings):
+        findings = _findings(name, settings)
+        if _leave_an_effect(findings, settings):
+            found.partly_usable.add(name)
+        for finding in findings:
             line = f"resources.{name}{finding.key and '.'}{finding.key}: {finding.text}"
             (found.warnings if finding.warning else found.problems).append(line)
             if finding.warning and finding.unusable:
@@ -121,6 +154,13 @@ def examine(configuration: NodeConfiguration) -> Findings:
     for source in configuration.sources.values():
         found.warnings += source.warnings(os.environ)
     return found
+
+
+def _leave_an_effect(findings: list[Finding], settings: ResourceSettings) -> bool:
+    keys = [f"{each.key}." for each in findings if each.warning and each.unusable]
+    own = [f"effects.{name}." for name in settings.effects]
+    concern_only_effects = all(key.startswith(tuple(own)) for key in keys)
+    return concern_only_effects and any(not any(key.startswith(each) for key in keys) for each in own)
 
 
 def _findings(name: str, settings: ResourceSettings) -> list[Finding]:

@@ -18,6 +18,7 @@ from ...api.status import Check, ConfigurationStatus
 from ...base.errors import ConfigurationError, TransportError
 from ...base.logs import get_logger
 from ...base.replies import Reply
+from ...outbox.capabilities import capabilities
 from ...outbox.dispatch.definition import Definition
 from ...resources.common.secret_files import POLL_S, file_contents, secret_files
 from ..sources.coordinator import Source
@@ -40,6 +41,8 @@ START_CHECK_S = 10.0
 """How long the start waits for the first check. A slow import must not keep the node out of its cluster."""
 DRAIN_WAIT_S = 5.0
 """How long a reload waits for changed resources to drain before it replies."""
+EXAMINE_WAIT_S = 5.0
+"""How long a leader then waits for its resources to say which effects are unusable."""
 
 
 @dataclass
@@ -95,9 +98,10 @@ class Reloader:
         return ConfigurationStatus(problems, self._needs_restart, self._error)
 
     def readiness(self) -> dict[str, Check]:
-        """Report the node as not ready if it would be unable to activate a required resource, even while it follows."""
-        resources, unusable = self._node.configuration.resources, self._findings.unusable
-        lines = [line for name, lines in unusable.items() if resources[name].required for line in lines]
+        """Report the node as not ready if it could execute nothing at a required resource, even while it follows."""
+        resources, found = self._node.configuration.resources, self._findings
+        names = [name for name in found.unusable if resources[name].required and name not in found.partly_usable]
+        lines = [line for name in names for line in found.unusable[name]]
         return {"definitions": Check(False, "; ".join(lines))} if lines else {}
 
     # -- reload -----------------------------------------------------------------------------------
@@ -145,6 +149,7 @@ class Reloader:
                 definitions_digest=change.digest,
             )
             if dry_run:
+                result.warnings += self._unusable_effects(but=[*change.renewed, *result.removed])
                 return result
             self._apply(change)
             self._needs_restart, self._error = change.needs_restart, ""
@@ -154,6 +159,7 @@ class Reloader:
                 _LOG.warning("restart_needed", settings=change.needs_restart)
             self._watch()
         result.draining = await self._drained()
+        result.warnings += await self._examined(change.renewed, result.draining)
         return result
 
     async def extend(self, add_to: Callable[[Extensions, NodeConfiguration], Extensions]) -> None:
@@ -181,11 +187,33 @@ class Reloader:
 
     async def _drained(self) -> list[str]:
         """Wait briefly for the changed resources to be replaced. Returns those that still drain."""
-        loop, waiting = asyncio.get_running_loop(), self._node.effects.replacements.waiting
-        deadline = loop.time() + DRAIN_WAIT_S
-        while waiting and loop.time() < deadline:  # noqa: ASYNC110 - short and rare
-            await asyncio.sleep(0.01)
+        waiting = self._node.effects.replacements.waiting
+        await _wait_while(lambda: waiting, DRAIN_WAIT_S)
         return [f"resources.{name}" for name in sorted(waiting)]
+
+    async def _examined(self, renewed: list[str], draining: list[str]) -> list[str]:
+        """Warnings about the unusable effects. Only a leader finds any, because only it opens the resources."""
+        sessions = self._node.effects.sessions
+
+        def unanswered() -> list[str]:
+            claiming = {f"resources.{each.name}" for each in sessions() if each.claiming and not each.claim_failures}
+            checking = {f"resources.{each.name}" for each in sessions() if each.unusable.is_checking}
+            return sorted((claiming.intersection(renewed) | checking).difference(draining))
+
+        for session in sessions():
+            session.check_effects()
+        await _wait_while(unanswered, EXAMINE_WAIT_S)
+        late = [f"{part}: its effects have not been checked yet; see:  fencepost status" for part in unanswered()]
+        return [*self._unusable_effects(but=draining), *late]
+
+    def _unusable_effects(self, *, but: list[str]) -> list[str]:
+        lines = []
+        for session in self._node.effects.sessions():
+            if (part := f"resources.{session.name}") not in but:
+                missing = dict.fromkeys(capabilities(session.resource).missing_effects, "the target does not have it")
+                for effect, reason in sorted((missing | session.unusable.reasons).items()):
+                    lines.append(f"{part}.effects.{effect} is unusable, so its commands wait: {reason}")
+        return lines
 
     def _prepare(self) -> Change:
         """Read and check the file, and build the new adapters. Raises :class:`ConfigurationError`."""
@@ -306,6 +334,13 @@ class Reloader:
 
     async def _blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.to_thread(work) if self._extensions.platform.threads else work()
+
+
+async def _wait_while(condition: Callable[[], object], seconds: float) -> None:
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + seconds
+    while condition() and loop.time() < deadline:  # noqa: ASYNC110 - short and rare
+        await asyncio.sleep(0.01)
 
 
 def _read_secrets(configuration: NodeConfiguration) -> Secrets:

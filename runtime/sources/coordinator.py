@@ -125,8 +125,8 @@ class SourceCoordinator(LoopObserver):
             return
         if reloads != self._reloads_seen:
             self._reloads_seen = reloads
-            resources = self._effects.resources
-            effects = {qualified(name, effect) for name, each in resources.items() for effect in each.effects}
+            defined = self._effects.defined_effects
+            effects = {qualified(name, effect) for name, each in defined.items() for effect in each}
             # Restart the relays, which then retry the rows that were refused for an unknown effect.
             if effects != self._known_effects:
                 self._known_effects = effects

@@ -19,6 +19,7 @@ _REASONS = {
     "in-doubt": "is in doubt",
     "dead": "is a dead letter",
     "unknown-effect": "has effect {effect!r}, which the leader does not define",
+    "unusable": "has effect {effect!r}, which is unusable",
     "expired": "is past its deadline",
     "retrying": "is being retried after attempt {attempt}",
 }
@@ -133,7 +134,7 @@ def _next_step(lane: BlockedLane) -> str:
         return f"it can never run, so give it up:  {suggested('command discard', lane.id)}"
     if lane.reason == "dead":
         return f"discard it, or fix the cause and run:  {suggested('command redrive', lane.id)}"
-    if lane.reason == "held":
+    if lane.reason in ("held", "unusable"):
         return f"see what it waits for:  {suggested('command show', lane.id)}"
     if lane.reason == "unknown-effect":
         return f"define the effect, or run:  {suggested('command cancel', lane.id)}"
@@ -193,6 +194,8 @@ def warnings(view: ClusterView) -> Iterator[str]:
             yield _text_of(finding)
         elif finding.subject == "node" and finding.name not in shown:
             yield f"{finding.name}: {_text_of(finding)}"
+        elif finding.cause == "unusable-effect" and not finding.command:  # Otherwise the resource's health shows it.
+            yield f"resource {finding.name}: {finding.message}"
     for each in nodes:
         for name, resource in each.resources.items():
             if missing := resource.missing_effects:

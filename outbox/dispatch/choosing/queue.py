@@ -28,6 +28,7 @@ from ...state.receipt import was_invalid
 from ...state.record import TERMINAL, CommandRecord
 from ...status import BlockedLane, BlockedLanes
 from ..scans import drop_outdated
+from .held import HeldCommands
 from .interruptions import runs_apart
 
 _COMMITTED = CommandState.COMMITTED
@@ -58,13 +59,15 @@ class DispatchQueue:
     """Commands in dispatch order.
 
     A batch takes consecutive commands from a lane, or with ``one_per_lane`` only the first. The lane is then busy until
-    :meth:`release_lane`. A lane is blocked while its head is in doubt, is withheld, has an unknown effect or is past
-    its deadline, and, with ``dead_blocks``, while it has a dead letter.
+    :meth:`release_lane`. A lane is blocked while its head is in doubt, is withheld, has an unknown or unusable
+    effect or is past its deadline, and, with ``dead_blocks``, while it has a dead letter.
     """
 
     def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False, one_per_lane: bool = False) -> None:
         self._one_per_lane = one_per_lane
-        self._known_effects = known_effects
+        self._known_effects = self._usable_effects = known_effects
+        self.held = HeldCommands()
+        """The commands that could start if their effect were usable. :meth:`release_held` queues them again."""
         self._dead_blocks = dead_blocks
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
@@ -118,9 +121,24 @@ class DispatchQueue:
                 self.changed(command)
         return len(self.withheld) < before
 
+    def hold_effects(self, unusable: Iterable[str]) -> None:
+        """From now on, start the commands of all known effects but these."""
+        self._usable_effects = self._known_effects.difference(unusable)
+
+    def release_held(self) -> bool:
+        """Queue some of the held commands whose effect has become usable. Returns whether there were any."""
+        commands = self.held.take(self._usable_effects)
+        for command in filter(self.startable, commands):
+            self.changed(command)
+        return bool(commands)
+
     def startable(self, command: CommandRecord) -> bool:
         state = command.state
-        if not (state is _COMMITTED or state is _RETRY_WAIT) or command.effect not in self._known_effects:
+        if not (state is _COMMITTED or state is _RETRY_WAIT):
+            return False
+        if command.effect not in self._usable_effects:
+            if command.effect in self._known_effects:
+                self.held.add(command)
             return False
         if self.withholds and self.withholds(command):
             self.withheld[command] = None
@@ -292,6 +310,8 @@ class DispatchQueue:
             head, reason = lane[0], "held"
         elif lane[0].effect not in self._known_effects:
             head, reason = lane[0], "unknown-effect"
+        elif lane[0].effect not in self._usable_effects and lane[0].state in (_COMMITTED, _RETRY_WAIT):
+            head, reason = lane[0], "unusable"
         else:
             head = lane[0]
             reason = "expired" if head.state in (_COMMITTED, _RETRY_WAIT) else head.state.value

@@ -8,6 +8,7 @@ const BLOCKED_BECAUSE = {
   "in-doubt": "is in doubt",
   dead: "is a dead letter",
   "unknown-effect": "has an effect that the leader does not define",
+  unusable: "has an effect that is unusable",
   held: "is held",
   expired: "is past its deadline",
   retrying: "is being retried",
