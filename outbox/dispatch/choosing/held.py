@@ -8,7 +8,7 @@ from collections.abc import Container
 
 from ...state.command_state import CommandState
 from ...state.record import CommandRecord
-from ..scans import SLICE
+from ..scans import SLICE, drop_outdated
 
 _WAITING = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 
@@ -20,7 +20,7 @@ class HeldCommands:
         self._heaps = defaultdict[str, list[tuple[int, int]]](list)
         """For each effect, a heap of (not-before time, index)."""
         self._commands: dict[int, CommandRecord] = {}
-        self._sweep_at = SLICE
+        self._added = 0
 
     def __bool__(self) -> bool:
         return bool(self._commands)
@@ -29,21 +29,19 @@ class HeldCommands:
         if command.index not in self._commands:
             self._commands[command.index] = command
             heapq.heappush(self._heaps[command.effect], (command.not_before_ns, command.index))
-        if len(self._commands) > self._sweep_at:
-            self._sweep()
+            self._added += 1
+            drop_outdated(self._heaps[command.effect], self._added, self._forget_if_ended)
 
-    def _sweep(self) -> None:
-        """Forget the commands that were cancelled or have expired, of which there can be any number over time."""
-        self._commands = {index: each for index, each in self._commands.items() if each.state in _WAITING}
-        for heap in self._heaps.values():
-            heap[:] = [item for item in heap if item[1] in self._commands]
-            heapq.heapify(heap)
-        self._sweep_at = SLICE + 2 * len(self._commands)
+    def _forget_if_ended(self, item: tuple[int, int]) -> bool:
+        """A held command can be cancelled or expire. If this returns True, the caller must remove the heap's item."""
+        if has_ended := self._commands[item[1]].state not in _WAITING:
+            del self._commands[item[1]]
+        return has_ended
 
     def first_due(self, effect: str, now_ns: int) -> CommandRecord | None:
         heap = self._heaps[effect]
-        while heap and self._commands[heap[0][1]].state not in _WAITING:
-            del self._commands[heapq.heappop(heap)[1]]
+        while heap and self._forget_if_ended(heap[0]):
+            heapq.heappop(heap)
         return self._commands[heap[0][1]] if heap and heap[0][0] <= now_ns else None
 
     def take(self, effects: Container[str]) -> list[CommandRecord]:
