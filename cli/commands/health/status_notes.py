@@ -194,8 +194,6 @@ def warnings(view: ClusterView) -> Iterator[str]:
             yield _text_of(finding)
         elif finding.subject == "node" and finding.name not in shown:
             yield f"{finding.name}: {_text_of(finding)}"
-        elif finding.cause == "unusable-effect" and not finding.command:  # Otherwise the resource's health shows it.
-            yield f"resource {finding.name}: {finding.message}"
     for each in nodes:
         for name, resource in each.resources.items():
             if missing := resource.missing_effects:
