@@ -268,6 +268,20 @@ def test_checks_pass_if_the_members_own_addresses_cannot_be_reached(trio):
     assert (result.exit_code, "n2 has just heard from it" in result.stdout) == (0, True)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["wait --for leader", "wait --for node=n1:caught-up", "check ready"])
+def test_a_command_says_so_if_it_reaches_only_a_follower(trio, line):
+    far = {"client_address": (address := unused_address())}
+
+    def rewrite(status):
+        return status | {"leader_client_address": address, "peers": {k: v | far for k, v in status["peers"].items()}}
+
+    trio.tap.rewrite["status"] = rewrite
+    result = run(*line.split(), "--endpoints", trio.addresses["n1"], "--timeout", "1s")
+    said = result.stdout + result.stderr
+    assert (result.exit_code, f"cannot reach the leader n2 ({address}): connection refused" in said) == (8, True), said
+
+
 @pytest.mark.parametrize(
     ("member", "shown"),
     [({"silent_s": 7.9}, "? over 7 s ago"), ({"silent_s": None}, "5 never"), ({}, "? not in this term")],

@@ -89,7 +89,7 @@ class Endpoints:
         if named.link is None and named.failures:
             why = f"cannot be reached from here ({named.last_status})"
         elif named.link is not None and named.link.names_own_address:
-            why = "belongs to a follower on this machine"
+            why = "leads to another node from here"
         else:
             return None
         if is_loopback(named.address):

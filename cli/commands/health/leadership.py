@@ -42,7 +42,18 @@ class LeaderView(Struct):
         """
         own = next((each for each in view.statuses if each.node_id == self.node), None)
         checks = {} if own is None else own.readiness or _checks_of_old_node(own)
-        return {**checks, "leader": Check(self.confirmed, str(self))}
+        return {
+            **checks,
+            "leader": Check(self.confirmed, "; ".join(filter(None, (str(self), self.out_of_reach(view))))),
+        }
+
+    def out_of_reach(self, view: ClusterView) -> str:
+        """Says so if another node hears from this leader, but this client cannot reach it. Otherwise empty."""
+        row = view.of_member(self.node)
+        if row is None or not row.heard_by:
+            return ""
+        remedy = "open that port to this machine, or run the command on the leader's"
+        return f"this client cannot reach the leader {row.label}: {row.failure}; {remedy}"
 
     def evidence(self, view: ClusterView) -> str:
         """A sentence that says why the leader counts as confirmed, or why not."""

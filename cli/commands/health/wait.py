@@ -18,12 +18,13 @@ from ....outbox.state.record import TERMINAL
 from ....transport.client.api import Client
 from ...app import Session, UsageProblem, subcommand
 from ..cluster.member import is_responsive, members_of, refusal_text
-from .leadership import require_leader
-from .survey import STATUS_TIMEOUT_S, Look, survey
+from .leadership import leader_of, require_leader
+from .survey import GLANCE_S, STATUS_TIMEOUT_S, Look, survey
 
 POLL_S = 0.1
 ROUND_S = 3.0
 """A node has caught up when it lags the leader by less than this many seconds."""
+_NO_ANSWER = "no answer yet"
 
 Probe = Callable[[Client, Look], Awaitable[tuple[bool, str]]]
 """Checks a condition once. Returns whether it holds, and a description of what was found."""
@@ -47,7 +48,7 @@ hold within --timeout (default 30s); 3 or 4 if there was no node or no leader at
 @click.option("--for", "condition", required=True, metavar="WHAT", help="The condition.")
 async def wait(session: Session, condition: str) -> None:
     probe = parse_condition(condition)
-    found = "no answer yet"
+    found = _NO_ANSWER
     error: FencepostError | None = None
     limit_s = session.settings.timeout_s(30.0)
     try:
@@ -72,8 +73,16 @@ async def wait(session: Session, condition: str) -> None:
     except TimeoutError:
         if error is not None:
             raise error from None
+        if found == _NO_ANSWER:
+            found = await _leader_out_of_reach(session) or found
         raise CheckFailed(f"{condition} did not hold in time; {found}", next_step="fencepost status") from None
     session.render.show("Wait", {"for": condition, "found": found}, ["for", "found"])
+
+
+async def _leader_out_of_reach(session: Session) -> str:
+    async with session.client() as client:
+        view = await survey(client, session.settings, GLANCE_S)
+    return leader.out_of_reach(view) if (leader := leader_of(view)) else ""
 
 
 def parse_condition(text: str) -> Probe:
@@ -103,7 +112,7 @@ async def _leader(look: Look, *, ready: bool) -> tuple[bool, str]:
     view = await look()
     leader = require_leader(view)
     if not ready or not leader.confirmed:
-        return leader.confirmed, f"leader {leader}"
+        return leader.confirmed, f"leader {leader.readiness(view)['leader'].detail}"
     checks = leader.readiness(view)
     failed = [name for name, check in checks.items() if not check.ok]
     shown = failed or [name for name in checks if name.startswith("resource.")]

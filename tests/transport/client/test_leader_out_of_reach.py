@@ -8,7 +8,7 @@ from ..world import FakeNode, SteadyClock, command, follow, unused_address
 
 
 @pytest.mark.parametrize("send", [lambda client: client.submit(command()), lambda client: client.members()])
-@pytest.mark.parametrize("why", ["cannot be reached from here (connection refused)", "belongs to a follower"])
+@pytest.mark.parametrize("why", ["cannot be reached from here (connection refused)", "leads to another node"])
 async def test_the_error_names_the_leaders_address_and_what_is_wrong_with_it(send, why):
     async with (
         FakeNode("n2", script=follow) as node,
