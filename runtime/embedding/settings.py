@@ -47,9 +47,9 @@ class NodeSettings:
     data_dir: Path | str
     """Directory for the log and snapshots. Each node needs its own."""
     peer: str
-    """Address for Raft traffic from other nodes."""
+    """Address for other nodes: Raft traffic, and the requests that they forward."""
     client: str
-    """Address for clients and forwarded proposals."""
+    """Address for :class:`Client` and the command line. On loopback, they can reach this node only from its machine."""
     advertise: str = ""
     """The address that other nodes dial, if ``peer`` is a wildcard or behind NAT."""
     listen_beyond_loopback: bool = False

@@ -295,6 +295,7 @@ LIMITS = {
     ],
     "The client port": [
         ("transport.listener:UNANSWERED_MAX", "Unanswered requests per connection", "BUSY"),
+        ("transport.forwarded:NODE_CONNECTIONS_EXTRA", "Further connections, for other nodes' own requests", "BUSY"),
         ("transport.server:HANDSHAKES_MAX", "Unfinished handshakes", "One is disconnected"),
         ("transport.tls.server:HANDSHAKE_BYTES_MAX", "TLS handshake, on any port", "Disconnected"),
         ("transport.tls.server:HANDSHAKE_SHARE", "Share of time for strangers' TLS, per port", "They wait"),
