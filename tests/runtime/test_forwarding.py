@@ -160,6 +160,18 @@ async def test_forwarded_callers_leave_the_descriptors_that_are_kept_for_peers(t
         assert (await program.submit(CREDIT)).state == "succeeded"
 
 
+async def test_nodes_are_told_apart_although_they_have_the_same_client_address(two_nodes):
+    cluster, leader, follower = await two_nodes()
+    # Both machines would report 127.0.0.1:7101.
+    leader.transport.node = leader.transport.node._replace(client_address=cluster.endpoints["n2"])
+    follower.transport._links["n1"].client_address = cluster.endpoints["n2"]
+    assert follower.routes.to_leader(cluster.endpoints["n2"]) == cluster.peers["n1"]
+    async with cluster.http("n2") as http:
+        assert (await submit(http, "a", wait="done")).json()["state"] == "succeeded"
+        assert (await http.post("/v1/resources/ledger/pause")).is_success
+        assert [each["role"] for each in (await http.get("/v1/cluster")).json()["nodes"]] == ["leader", "follower"]
+
+
 async def test_a_follower_that_cannot_dial_its_leader_is_not_ready(two_nodes):
     cluster, _, follower = await two_nodes()
     cluster.firewall.closed.add(address := cluster.peers["n1"])
