@@ -16,6 +16,8 @@ from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Sta
 
 PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
 """These keep a node's report to its peers small."""
+DESCRIPTORS_CHECK = "descriptors"
+"""The readiness check that a node has only while it cannot open files."""
 _NEEDS_A_PERSON = ("node", Severity.ATTENTION)
 
 
@@ -105,6 +107,8 @@ def _facts_in(status: Status) -> NodeFacts:
         configuration=status.configuration,
         tls=status.tls,
     )
+    if check := status.readiness.get(DESCRIPTORS_CHECK):
+        facts.out_of_descriptors = check.detail
     history = status.history
     facts.cluster_id, facts.incarnation = status.cluster_id, str(status.incarnation)
     facts.origin, facts.excluded, facts.conflicts = history.origin, history.excluded, history.conflicts

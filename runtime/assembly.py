@@ -263,6 +263,7 @@ class WiredNode:
 
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()
+        facts.out_of_descriptors = self.directory.shortage.advice()
         facts.rivals = self.history.history.rivals()
         facts.rewrite = self.staging.host.rewrite if self.staging else None
         return facts
@@ -451,7 +452,10 @@ class WiredNode:
         ``resources`` is the result of ``effects.status()``, which most callers already have.
         """
         draining, low = self.service.draining, self.log_store.status().low
-        checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
+        keeps_pace, shortage = self.gate.is_current(), self.directory.shortage.advice()
+        checks = readiness(
+            self.loop, resources, draining=draining, keeps_pace=keeps_pace, disk_low=low, shortage=shortage
+        )
         if self._on_disk and self._on_disk.reads.is_blocked:
             checks["queries"] = Check(False, "no query can begin, because too many run on without their callers")
         if self._on_disk and (refusal := self._on_disk.intake.refusal):

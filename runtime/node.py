@@ -9,6 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace as replace_fields
@@ -23,10 +24,11 @@ from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
-from ..raft.node.runner import run_on
+from ..raft.node.runner import BlockingRunner, run_on
 from ..raft.node.system import SystemClock
 from ..storage.directory.identity import DataDirectory
 from ..storage.disk import RealDisk
+from ..storage.shortage import Shortage
 from ..transport.address import dialable
 from ..transport.backoff import SystemRandomness
 from ..transport.client.api import Client
@@ -85,7 +87,8 @@ class Server(ConfiguredNode):
         self.reloader = Reloader(self, extensions)
         self._listening = Listening(configuration, lambda: self.peers.current(), platform.resolver)
         sources = make_sources(configuration, os.environ)
-        self._disk = RealDisk()
+        self._shortage = Shortage()
+        self._disk = RealDisk(self._shortage.retry)
         directory = DataDirectory.open(
             configuration.node.data_dir,
             cluster_id=configuration.cluster.id,
@@ -95,6 +98,7 @@ class Server(ConfiguredNode):
             may_format=configuration.cluster.bootstrap or configuration.cluster.join,
             disk=platform.disk or self._disk,
             entropy=platform.entropy,
+            shortage=self._shortage,
         )
         ports = Ports(
             directory=directory,
@@ -102,7 +106,7 @@ class Server(ConfiguredNode):
             clock=platform.clock or SystemClock(),
             randomness=platform.randomness or SystemRandomness(),
             transport=self._make_transport,
-            runner=lambda name: platform.runner(event_loop, f"fencepost-{name}"),
+            runner=partial(self._make_runner, event_loop),
             log_writer=platform.log_writer,
             runtime=lambda: (
                 extensions.runtime(event_loop, self._close_resources)
@@ -169,6 +173,12 @@ class Server(ConfiguredNode):
             self.directory.close()
             raise
 
+    def _make_runner(self, event_loop: asyncio.AbstractEventLoop, name: str) -> BlockingRunner:
+        runner = self._platform.runner(event_loop, f"fencepost-{name}")
+        if self._platform.threads:
+            runner.run(self._shortage.serve_this_thread, lambda result, error: None)
+        return runner
+
     def _make_transport(self, identity: LocalNode, loop: RaftLoop) -> PeerTransport:
         return PeerTransport(
             identity,
@@ -217,6 +227,8 @@ class Server(ConfiguredNode):
         await self._listening.judge(bound)
         for problem in self._listening.problems().values():
             _LOG.warning("port_on_loopback", reason=problem)
+        if self._platform.threads:
+            self._shortage.begin()
         await self.transport.start()
         await self._listener.start()
         if self.http_port is not None:
@@ -274,6 +286,7 @@ class Server(ConfiguredNode):
     async def _close(self) -> None:
         """Stop the Raft loop first, then connections, then effects, and the disk last. Each step has a timeout."""
         self.loop.stop()
+        self._shortage.end()
         if self._withdrawing is not None:
             await asyncio.wait([self._withdrawing])
         for close in (

@@ -3,8 +3,8 @@
 All of storage goes through them, so that a simulated disk can lose unsynced data. The set is small because each
 operation needs defined behavior under power loss.
 
-Methods raise :class:`OSError` unchanged and never retry: after a failed sync the kernel may mark the lost pages clean,
-and a second sync would falsely succeed.
+Methods raise :class:`OSError` unchanged and never repeat a write or a sync: after a failed sync the kernel may mark the
+lost pages clean, and a second sync would falsely succeed. Only opening a file is tried again (see ``shortage``).
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ import math
 import os
 import stat
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from errno import ECANCELED, EIO, ESTALE
+from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from ..base.forks import withhold
 from ..base.fsync import fdatasync, fsync
+from .shortage import Retry, patiently
 
+T = TypeVar("T")
 Buffer = bytes | memoryview
 
 DELETION_CHECK_S = 0.005
@@ -168,20 +171,35 @@ class RealDisk:
     revoked = False
     """Set when a node gives up its directory. A thread that outlives the node must not touch the successor's files."""
 
+    def __init__(self, retry: Retry = patiently) -> None:
+        """``retry`` makes each call that needs a new descriptor."""
+        self._retry = retry
+
+    def descriptor(self, path: Path, flags: int) -> int:
+        return self._retry(partial(os.open, path, flags, 0o640))
+
+    def _with_file(self, path: Path, flags: int, use: Callable[[int], T]) -> T:
+        """The file is closed within the call, so that ``retry`` can take back a descriptor that it has lent."""
+
+        def call() -> T:
+            descriptor = os.open(path, flags)
+            try:
+                return use(descriptor)
+            finally:
+                os.close(descriptor)
+
+        return self._retry(call)
+
     def _check(self) -> None:
         if self.revoked:
             raise OSError(ECANCELED, "the node has been closed")
 
     def list_directory(self, path: Path) -> list[str]:
-        return os.listdir(path)
+        return self._retry(lambda: os.listdir(path))
 
     def make_directory(self, path: Path) -> None:
         os.mkdir(path, 0o750)
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-        try:
-            self.set_owner(descriptor, path)
-        finally:
-            os.close(descriptor)
+        self._with_file(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, partial(self.set_owner, path=path))
 
     def set_owner(self, descriptor: int, path: Path) -> None:
         """When running as root, give a new file to the owner of its directory, unless that is world-writable.
@@ -196,24 +214,19 @@ class RealDisk:
                     os.fchown(descriptor, parent.st_uid, parent.st_gid)
 
     def sync_directory(self, path: Path) -> None:
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        self._with_file(path, os.O_RDONLY | os.O_DIRECTORY, fsync)
 
     def read(self, path: Path) -> bytes:
-        return path.read_bytes()
+        return self._retry(path.read_bytes)
 
     def read_at(self, path: Path, offset: int, length: int) -> bytes:
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
+        def read(descriptor: int) -> bytes:
             data = os.pread(descriptor, length, offset)
             while len(data) < length and (more := os.pread(descriptor, length - len(data), offset + len(data))):
                 data += more
             return data
-        finally:
-            os.close(descriptor)
+
+        return self._with_file(path, os.O_RDONLY, read)
 
     def size(self, path: Path) -> int:
         return os.stat(path).st_size
@@ -224,10 +237,10 @@ class RealDisk:
 
     def open(self, path: Path, *, create: bool) -> File:
         self._check()
-        return RealFile(self._create(path) if create else os.open(path, os.O_RDWR))
+        return RealFile(self._create(path) if create else self.descriptor(path, os.O_RDWR))
 
     def _create(self, path: Path) -> int:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o640)
+        descriptor = self.descriptor(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         self.set_owner(descriptor, path)
         return descriptor
 
@@ -243,7 +256,7 @@ class RealDisk:
         try:
             descriptor = self._create(path)
         except FileExistsError:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o640)
+            descriptor = self.descriptor(path, os.O_RDWR | os.O_CREAT)
         try:
             # Use flock, not fcntl record locks. Those are released when the process closes any descriptor of the file,
             # and they do not stop the same process from locking it twice.

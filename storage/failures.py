@@ -8,6 +8,7 @@ from errno import EDQUOT, EIO, ENOSPC, EROFS, ESTALE
 from pathlib import Path
 
 from ..base.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
+from .shortage import REMEDY, describe, is_exhausted
 
 _FULL = frozenset({ENOSPC, EDQUOT})
 
@@ -26,6 +27,8 @@ def is_full(error: OSError) -> bool:
 def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
     """Convert an OSError to a :class:`StorageError`, whose outcome is unknown."""
     tried = (f"{doing} {path}: {error.strerror or error}",)
+    if is_exhausted(error):
+        return out_of_descriptors(error, f"{doing} {path}")
     if is_full(error):
         return StorageFull(
             f"no space left while {doing} {path}",
@@ -37,6 +40,11 @@ def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
         tried=tried,
         next_step=_NEXT_STEP.get(error.errno or 0, f"check the permissions and the device of {path.parent}"),
     )
+
+
+def out_of_descriptors(error: OSError, doing: str) -> StorageError:
+    """For work that cannot wait until the shortage has passed, such as a start."""
+    return StorageError(f"{doing} failed: {describe(error)}", next_step=REMEDY)
 
 
 @contextmanager

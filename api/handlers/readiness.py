@@ -10,17 +10,28 @@ from collections.abc import Mapping
 from ...outbox.status import ResourceStatus
 from ...raft.core.events import Role
 from ...raft.node.loop import RaftLoop
+from ..findings import DESCRIPTORS_CHECK
 from ..status import Check, resource_check
 
 
 def readiness(
-    loop: RaftLoop, resources: Mapping[str, ResourceStatus], *, draining: bool, keeps_pace: bool, disk_low: bool
+    loop: RaftLoop,
+    resources: Mapping[str, ResourceStatus],
+    *,
+    draining: bool,
+    keeps_pace: bool,
+    disk_low: bool,
+    shortage: str,
 ) -> dict[str, Check]:
-    """The checks by name. ``keeps_pace`` says whether the node has applied what was committed about a second ago."""
+    """The checks by name. ``keeps_pace`` says whether the node has applied what was committed about a second ago.
+
+    ``shortage`` says why the node cannot open files, and what to do about it.
+    """
     stopping = draining or loop.stopped
     checks = {
+        **({DESCRIPTORS_CHECK: Check(False, shortage)} if shortage else {}),
         "admitting": Check(not stopping, "stopping" if stopping else "accepting work"),
-        "leader": _leader(loop),
+        "leader": _leader(loop, shortage),
         "applied": _applied(loop, keeps_pace),
         "disk": Check(True, "low on space, see storage.low_space" if disk_low else "enough space"),
     }
@@ -34,11 +45,11 @@ def readiness(
     return checks
 
 
-def _leader(loop: RaftLoop) -> Check:
+def _leader(loop: RaftLoop, shortage: str) -> Check:
     raft = loop.raft
     if raft.role is Role.LEADER:
         if raft.disk_is_stalled():  # A sole voter does not step down for this.
-            return Check(False, "leads, but a write to its disk has stalled")
+            return Check(False, f"leads, but a write to its {'log' if shortage else 'disk'} has stalled")
         held = loop.holds_lease()
         return Check(held, "leads" if held else "leads, but its lease has expired")
     return Check(bool(raft.leader), f"follows {raft.leader}" if raft.leader else "knows no leader")

@@ -169,6 +169,7 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     has_machine: bool | None = None
     low_disk: str = ""
     slow_disk: str = ""
+    out_of_descriptors: str = ""
     snapshot_error: str = ""
     stuck_queries: Sequence[str] = ()
     short_retention: str = ""

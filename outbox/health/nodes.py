@@ -146,6 +146,9 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if node.differs_from:
         message = f"its state differs from that of {', '.join(node.differs_from)}"
         yield found("diverged", message, "fencepost explain STATE_DIVERGED")
+    if node.out_of_descriptors:
+        cause, _, remedy = node.out_of_descriptors.partition("; ")
+        yield found("descriptors", f"{node.node} cannot open files: {cause}", remedy)
     if node.low_disk:
         yield found("low-disk", f"{node.node} has {node.low_disk}", "free space outside its data directory")
     if node.snapshot_error:

@@ -113,6 +113,7 @@ class SourceCoordinator(LoopObserver):
     def before_turn_ends(self, now: int) -> None:
         if not self.sources:
             return
+        _ = self.runtime  # Its loop needs file descriptors, which the process may lack when the node is elected.
         tenure, reloads = self._effects.acting, self._effects.reloads
         if tenure is not self._tenure or not self._gate.unread:
             self._restoration = None

@@ -119,6 +119,7 @@ class _ReplacingDisk(RealDisk):
     """New files get the owner and permissions of the file that they will replace, if there is one."""
 
     def __init__(self, replaced: Path) -> None:
+        super().__init__()
         self._replaced = replaced
 
     def set_owner(self, descriptor: int, path: Path) -> None:
@@ -153,6 +154,7 @@ class _DiskWithCopy(RealDisk):
     """A disk that serves reads of ``path`` from an open temporary file, which holds a copy of a piped backup."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
+        super().__init__()
         self._path = path
         self._descriptor = descriptor
 

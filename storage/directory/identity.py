@@ -34,6 +34,7 @@ from ...base.errors import (
 from ..disk import Disk, Lock, RealDisk
 from ..failures import corrupt_file, disk_errors, disk_failure
 from ..log.segments import clear_temporaries
+from ..shortage import Shortage
 from ..statefiles import TEMPORARY, read_optional, read_state, write_state
 from .formatting import (
     BOOT,
@@ -94,6 +95,7 @@ class DataDirectory:
         lock: Lock,
         entropy: Callable[[int], bytes],
         reserve: Reserve,
+        shortage: Shortage,
     ) -> None:
         self.path = path
         self.identity = identity
@@ -109,6 +111,7 @@ class DataDirectory:
         self.disk = disk
         self.entropy = entropy
         self.reserve = reserve
+        self.shortage = shortage
         self.log_path = path / LOG
         self.snapshots_path = path / SNAPSHOTS
         self._instances = instances
@@ -128,11 +131,13 @@ class DataDirectory:
         may_format: bool = True,
         recovering: bool = False,
         reserve_bytes: int = RESERVE_BYTES,
+        shortage: Shortage | None = None,
     ) -> DataDirectory:
         """Lock the directory and check that it belongs to this node. Formats it if it is empty or missing.
 
         ``voters`` and ``incarnation`` apply only to a new directory. ``recovering`` allows an unfinished forced
-        recovery. ``reserve_bytes`` are set aside for a full disk (0: none).
+        recovery. ``reserve_bytes`` are set aside for a full disk (0: none). ``shortage`` is the one with which ``disk``
+        opens its files.
 
         Raises DirectoryEmpty (only without ``may_format``), DirectoryLocked,
         DirectoryOfOtherNode, DirectoryOfOtherCluster, DirectoryOccupied (foreign files), DirectoryUnfinished,
@@ -170,6 +175,7 @@ class DataDirectory:
                 lock=lock,
                 entropy=entropy,
                 reserve=reserve,
+                shortage=shortage or Shortage(),
             )
         except BaseException:
             lock.release()

@@ -329,6 +329,8 @@ LIMITS = {
     "Storage": [
         ("storage.log.segments:AHEAD_BYTES", "Space written ahead of the log", ""),
         ("storage.directory.reserve:RESERVE_BYTES", "Reserve for a full disk", "STORAGE_FULL"),
+        ("storage.shortage:SPARES", "File descriptors set aside for the event loop", "The loop waits for one"),
+        ("storage.shortage:LOOP_WAIT_S", "The event loop's wait for a file descriptor", "STORAGE_FAILED"),
         ("storage.log.store:DRAIN_BYTES", "Writes gathered for one sync", "A new record starts"),
         ("storage.log.records:MAX_BODY_BYTES", "One record", ""),
         ("storage.log.store:SEAL_AFTER_S", "Time without writes", "The log is sealed"),

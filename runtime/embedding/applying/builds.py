@@ -20,6 +20,7 @@ import msgspec
 from msgspec import inspect as types
 
 from ....base.foreign import is_model
+from ....storage.shortage import patiently
 from ..codec import Codec, MsgpackCodec
 from ..fields import Record, alternatives, inner_types, record_of_model
 
@@ -122,7 +123,7 @@ class _Build:
             # The loader can also read from a zip file.
             read = getattr(module.get("__loader__"), "get_data", lambda path: Path(path).read_bytes())
             with suppress(OSError):
-                yield read(path).replace(b"\r\n", b"\n")
+                yield patiently(lambda: read(path)).replace(b"\r\n", b"\n")
 
     def _shape(self, kind: types.Type) -> Iterator[object]:
         # The order within a union can depend on which equal annotation Python has cached first.

@@ -9,6 +9,7 @@ from ....base.units import SECOND
 from ....raft.node.apply.staging import Condition, Phase
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
+from ....storage.shortage import Shortage
 
 LAG_TIMEOUTS = 5
 """A machine lags once a committed entry has waited for it for this many election timeouts."""
@@ -21,8 +22,9 @@ _LOG = get_logger("fencepost.embedding")
 class LagWatch(LoopObserver):
     """Moves the condition between ready and lagging."""
 
-    def __init__(self, loop: RaftLoop) -> None:
+    def __init__(self, loop: RaftLoop, shortage: Shortage) -> None:
         self._loop = loop
+        self._shortage = shortage
         self._limit_ns = LAG_TIMEOUTS * loop.raft.options.election_timeout
         self._deadlines: deque[tuple[int, int]] = deque()
         """Each is a time, and the index that should be applied by then."""
@@ -42,6 +44,6 @@ class LagWatch(LoopObserver):
             advice = "unless it is migrating or catching up, check its apply and its disk"
             if (staging := applier.staging) and staging.staged_index > applier.last_applied and not staging.busy:
                 advice = "it waits for the other nodes' outcomes, so check them and the network"
-            reason = f"{LAGS} {self._limit_ns / SECOND:g} s behind the log; {advice}"
+            reason = f"{LAGS} {self._limit_ns / SECOND:g} s behind the log; {self._shortage.reason() or advice}"
             applier.condition = Condition(Phase.LAGGING, reason)
             _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=reason)

@@ -234,7 +234,7 @@ class Connection(sqlite3.Connection):
         """Raise what the application should see in place of ``error``."""
         refusal, self.refusal = self.refusal, None
         if (refusal := self.fault or refusal) is not None:
-            raise refusal from None
+            raise refusal from refusal.__cause__
         if is_local(error):
             raise self._local_failure(error) from error
         if self._is_caused_by_value(error, sql):

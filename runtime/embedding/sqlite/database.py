@@ -10,13 +10,15 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 from ....base.errors import StorageCorrupt, StorageError
 from ....base.fsync import fdatasync
+from ....storage.shortage import patiently
 from ..hosts.disk.bookmarks import StateDamaged
 from . import files
 from .connection import LOCK_WAIT_S, Connection
-from .failures import damaged, in_use, storage_errors
+from .failures import code_of, damaged, in_use, storage_errors
 from .inspector import Inspector, Suspicions
 from .preparing import OnConnect
 from .scan import Scanner
@@ -66,6 +68,7 @@ class Database:
             self.writer.own("PRAGMA journal_mode = WAL").fetchall()
             self.writer.own(f"PRAGMA journal_size_limit = {WAL_BYTES}").fetchall()
             self.writer.own("PRAGMA schema_version").fetchall()  # The first read creates the WAL.
+            self._require_writable()
             self._wal = os.open(f"{path}-wal", os.O_RDWR)
             stack.callback(os.close, self._wal)
             [(page_bytes,)] = self.writer.own("PRAGMA page_size").fetchall()
@@ -77,6 +80,25 @@ class Database:
             self._data_version = self._read_data_version() if has_sums else None
             stack.callback(self._last_checkpoint)
             self._opened = stack.pop_all()
+
+    @classmethod
+    def open(cls, path: Path, **options: Any) -> Database:
+        """Takes the constructor's arguments, and waits if there are no file descriptors."""
+        return patiently(lambda: cls(path, **options))
+
+    def _require_writable(self) -> None:
+        """If SQLite gets a descriptor only at its second try, it silently opens that file for reading only."""
+        own = self.writer.own
+        own("PRAGMA busy_timeout = 0").fetchall()
+        own("BEGIN")
+        try:
+            own(f"PRAGMA user_version = {files.FORMAT}")
+        except sqlite3.Error as error:
+            if code_of(error) != sqlite3.SQLITE_BUSY:
+                raise
+        finally:
+            sqlite3.Connection.rollback(self.writer)
+        own(f"PRAGMA busy_timeout = {LOCK_WAIT_S * 1000:.0f}").fetchall()
 
     def _last_checkpoint(self) -> None:
         """SQLite would make it when the last connection closes, and the checksums would then be discarded."""

@@ -8,7 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from ....base.errors import StorageCorrupt, StorageError, StorageFull
-from ....storage.failures import disk_failure
+from ....storage.failures import disk_failure, out_of_descriptors
+from ....storage.shortage import shortage_behind
 from ..hosts.disk.bookmarks import MOVE_AWAY, StateDamaged
 
 _CAUSED_BY_STATEMENT = {
@@ -47,6 +48,8 @@ def in_use(path: Path) -> StorageError:
 
 def storage_failure(error: BaseException, path: Path) -> StorageError:
     code = code_of(error)
+    if shortage := shortage_behind(error):
+        return out_of_descriptors(shortage, f"using {path}")
     if code == sqlite3.SQLITE_FULL:
         remedy = f"free space in {path.parent} and in the directory for temporary files, then start the node again"
         return StorageFull(f"no space left while writing {path}", next_step=remedy)

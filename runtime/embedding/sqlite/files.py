@@ -22,7 +22,7 @@ SYNC_EVERY_BYTES = 8 << 20
 
 _SIDE_FILES = ("-wal", "-shm", "-journal", "-sums")
 _DISK = RealDisk()
-sync_directory = _DISK.sync_directory
+descriptor, read, sync_directory = _DISK.descriptor, _DISK.read, _DISK.sync_directory
 
 
 def lock(path: Path) -> Lock:
@@ -75,7 +75,7 @@ class Draft:
     """A new file that is being written."""
 
     def __init__(self, path: Path) -> None:
-        self._file = os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o640), "wb")
+        self._file = os.fdopen(descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb")
         self._unsynced = 0
         _DISK.set_owner(self._file.fileno(), path)
 
@@ -131,7 +131,7 @@ def mark_damaged(path: Path) -> None:
 def overwrite_or_delete(path: Path, data: bytes) -> None:
     """For a file that has its own checksum, and without which the node can go on, for example on a full disk."""
     try:
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o640), "wb") as file:
+        with open(descriptor(path, os.O_WRONLY | os.O_CREAT), "wb") as file:
             _DISK.set_owner(file.fileno(), path)
             file.write(data)
             file.truncate()

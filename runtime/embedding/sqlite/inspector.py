@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from ....storage.shortage import patiently
 from ..applying.builds import build_of_function
 from ..hosts.disk.bookmarks import StateDamaged
 from . import files
@@ -105,6 +106,9 @@ class Inspector:
             raise damaged(self._path, "that was found earlier, and it has changed since")
 
     def check_structure(self) -> None:
+        patiently(self._check_structure)
+
+    def _check_structure(self) -> None:
         with storage_errors("checking", self._path):
             db = Connection(self._path, "ro", on_connect=self._on_connect)  # Others may have the pages in their caches.
             try:

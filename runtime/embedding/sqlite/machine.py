@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ....base.errors import ConfigurationError, ProposalRejected, StateMismatch, StorageCorrupt, StorageError
+from ....storage.shortage import patiently
 from ..applying.applier import BatchLost
 from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
 from ..hosts.disk.upkeep import FileFacts, NotRewritten
@@ -126,7 +127,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         stack.callback(self._close_database)
 
     def _open_database(self) -> None:
-        self._database = Database(
+        self._database = Database.open(
             self._path, compare=self._compares, on_connect=self._on_connect, suspicions=self._suspicions
         )
         self._kept_from, self._is_open = 0, True
@@ -140,12 +141,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _inspect(self, path: Path) -> list[bytes]:
         """Read a file's bookmarks and check that this program could have made it, without changing it."""
         files.check_header(path)
-        db = Connection(path, "ro", on_connect=self._on_connect)
-        try:
-            bookmarks = [row[0] for row in db.own("SELECT bookmark FROM _fencepost_bookmarks ORDER BY log_index")]
-            versions = db.own(_VERSIONS).fetchall() if bookmarks else []
-        finally:
-            db.dispose()
+        bookmarks, versions = patiently(lambda: self._read_own_tables(path))
         for version, stored in versions[: len(self._steps)]:
             if stored != self._fingerprint(version):
                 imported = " (after fencepost machine import, what --schema writes)" if version == 1 else ""
@@ -156,13 +152,21 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 )
         return bookmarks
 
+    def _read_own_tables(self, path: Path) -> tuple[list[bytes], list[tuple[int, bytes]]]:
+        db = Connection(path, "ro", on_connect=self._on_connect)
+        try:
+            bookmarks = [row[0] for row in db.own("SELECT bookmark FROM _fencepost_bookmarks ORDER BY log_index")]
+            return bookmarks, db.own(_VERSIONS).fetchall() if bookmarks else []
+        finally:
+            db.dispose()
+
     def _fingerprint(self, version: int) -> bytes:
         step = self._steps[version - 1]
         return fingerprint(step) if isinstance(step, str) else b""
 
     def _create(self, draft: Path) -> None:
         files.write(draft, ())
-        with closing(Database(draft, on_connect=self._on_connect)) as database:
+        with closing(Database.open(draft, on_connect=self._on_connect)) as database:
             database.writer.begin()
             for statement in OWN_TABLES:
                 database.writer.own(statement)
@@ -284,7 +288,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         try:
             with storage_errors("checking", draft):
                 self._inspect(draft)
-                with closing(Database(draft, on_connect=self._on_connect)) as database:
+                with closing(Database.open(draft, on_connect=self._on_connect)) as database:
                     _commit(database.writer, index, bookmark, delete_below=2**63 - 1)
                     database.empty_wal()
         except (StorageCorrupt, StateMismatch) as error:
@@ -320,9 +324,14 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def _rewrite(self, index: int, ends: Callable[[], bool], alone: Callable[[], AbstractContextManager[None]]) -> None:
         """Replace the file by one without free pages. ``alone`` keeps queries out. Raises :class:`NotRewritten`."""
+
+        def write_draft() -> None:
+            files.discard(draft)
+            rewrite(self._database, draft, index, self._on_connect, ends)
+
         with files.draft_of(self._path) as draft, ExitStack() as stack:
             try:
-                rewrite(self._database, draft, index, self._on_connect, ends)
+                patiently(write_draft)
                 stack.enter_context(alone())
             except StateDamaged:
                 raise

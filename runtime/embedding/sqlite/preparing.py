@@ -11,6 +11,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from ....base.errors import ConfigurationError, ProposalRejected
+from ....storage.shortage import shortage_behind
 from .functions import REPLACED
 from .statements import OWN_PREFIX, refused
 
@@ -158,4 +159,6 @@ def _aggregate(db: Connection, name: str, make: Callable[[], Any]) -> Any:
 def _failure(what: str, error: Exception) -> Exception:
     if isinstance(error, ProposalRejected | MemoryError):
         return error
-    return sqlite3.DataError(f"{what} raised {type(error).__name__}: {error}")
+    failure = sqlite3.DataError(f"{what} raised {type(error).__name__}: {error}")
+    failure.__cause__ = shortage_behind(error)  # Then the proposal is applied again, and not rejected.
+    return failure

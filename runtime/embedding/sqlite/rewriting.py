@@ -60,7 +60,7 @@ def rewrite(live: Database, draft: Path, index: int, on_connect: OnConnect | Non
 def _vacuum(db: Connection, draft: Path, ends: Callable[[], bool]) -> None:
     """Unlike a plain VACUUM, this form keeps the rowids of tables that have no INTEGER PRIMARY KEY."""
     files.write(draft, ())
-    file, synced = os.open(draft, os.O_RDWR), 0
+    file, synced = files.descriptor(draft, os.O_RDWR), 0
     objection: StorageError | None = None
 
     def objects() -> bool:

@@ -47,14 +47,14 @@ class Space:
         return self._is_shrinking
 
     def give_back(self) -> bool:
-        """Move the last pages into free ones, in a transaction of its own. False if the WAL had no room for that."""
+        """Move the last pages into free ones, in a transaction of its own. False if room or a file was lacking."""
         [(page_bytes, *_)] = self._db.own(_PAGES).fetchall()
         # The pragma frees a page each time that it is stepped, and only a script steps it to its end.
         with closing(sqlite3.Connection.cursor(self._db)) as cursor:
             try:
                 cursor.executescript(f"PRAGMA main.incremental_vacuum({STEP_BYTES // page_bytes})")
             except sqlite3.Error as error:
-                if code_of(error) != sqlite3.SQLITE_FULL:
+                if code_of(error) not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN):
                     raise
                 return False
         return True

@@ -25,6 +25,7 @@ import msgspec
 from google_crc32c import extend as extend_crc
 from google_crc32c import value as crc32c
 
+from ....storage.shortage import patiently
 from . import files
 from .failures import damaged
 
@@ -128,8 +129,8 @@ class PageSums:
         """Each batch adds a bookmark, and a change of the schema or of the size changes the header."""
         label: int = crc32c(os.pread(self._file, *_CHANGING_HEADER))
         # An immutable file is read without its WAL. In the middle of a checkpoint, it may not be readable like that.
-        uri = f"{self._path.as_uri()}?immutable=1"
-        with suppress(sqlite3.Error, UnicodeError), closing(sqlite3.connect(uri, uri=True)) as db:
+        db = patiently(partial(sqlite3.connect, f"{self._path.as_uri()}?immutable=1", uri=True))
+        with suppress(sqlite3.Error, UnicodeError), closing(db):
             for (bookmark,) in db.execute(_NEWEST_BOOKMARK):
                 label = extend_crc(label, bookmark or b"")
         return label
@@ -188,7 +189,7 @@ class PageSums:
 
     def _load(self) -> None:
         with suppress(FileNotFoundError, msgspec.DecodeError):
-            data = files.sums_of(self._path).read_bytes()
+            data = files.read(files.sums_of(self._path))
             if data.startswith(_HEAD) and crc32c(data[:-4]) == int.from_bytes(data[-4:]):
                 stored = msgspec.msgpack.decode(data[len(_HEAD) : -4], type=_Stored)
                 self.are_foreign = (stored.label, stored.byte_order) != (self._label, sys.byteorder)

@@ -61,7 +61,7 @@ class Court:
             loop.snapshots.receiving = repair.expect
             loop.observe(Scans(loop, staging, docket, witness, self.judge, members, network))
         if staging.keeps_files or program.abandons:
-            loop.observe(LagWatch(loop))
+            loop.observe(LagWatch(loop, site.directory.shortage))
 
     def _own_vote(self) -> None:
         loop, staging = self._site.loop, self._staging

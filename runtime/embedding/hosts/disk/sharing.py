@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from .....base.errors import SnapshotFailed
 from .....base.logs import get_logger
+from .....storage.shortage import patiently
 from ...applying.applier import own_bytes
 
 _LOG = get_logger("fencepost.embedding")
@@ -60,7 +61,7 @@ class StateCopy(Iterator[bytes]):
         self._ending: SnapshotFailed | None = None
         try:
             with ExitStack() as stack:
-                self._chunks: Iterator[bytes] | None = iter(stack.enter_context(snapshot()))
+                self._chunks: Iterator[bytes] | None = iter(patiently(lambda: stack.enter_context(snapshot())))
                 self._open = stack.pop_all()
         except Exception as error:
             raise failed(error) from error

@@ -47,7 +47,7 @@ def run(db: object, function: Callable[[Session], R]) -> R:
     except StatementError as error:
         cause = error.orig
         if isinstance(cause, FencepostError) or (isinstance(db, Writer) and isinstance(cause, REJECTING)):
-            raise cause from None
+            raise cause from cause.__cause__
         raise
 
 
