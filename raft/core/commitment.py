@@ -6,6 +6,7 @@ A leader counts replicas only for entries of its own term. Earlier entries are c
 
 from __future__ import annotations
 
+from .events import KnownCommitted
 from .quorum import quorum_value
 from .state import RaftState
 
@@ -24,6 +25,12 @@ def advance_commit_index(state: RaftState) -> bool:
     while uncommitted and uncommitted[0][0] <= index:
         state.uncommitted_bytes -= uncommitted.popleft()[1]
     return True
+
+
+def known_committed(state: RaftState, event: KnownCommitted) -> None:
+    """Recover the commit index without a quorum, because the quorum may be waiting for this node's state."""
+    if event.index > state.commit_index and state.log.matches(event.index, event.term):
+        state.commit_index = event.index
 
 
 def report_apply(state: RaftState) -> None:

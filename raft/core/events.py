@@ -174,6 +174,17 @@ class StateWanted(NamedTuple):
     last_index: int
 
 
+class KnownCommitted(NamedTuple):
+    """This node has executed the entry at ``index`` before it was restarted, so that entry is committed.
+
+    The log stores the commit index only with its next write. A machine on disk can therefore be ahead of that record.
+    """
+
+    now: int
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
+    term: int
+
+
 class Spare(NamedTuple):
     """No result waits for these followers, so they need not hear of each commit at once."""
 
@@ -256,6 +267,7 @@ Event = (
     | SnapshotNotTaken
     | TakeSnapshot
     | StateWanted
+    | KnownCommitted
     | Spare
     | CompactLog
     | ChunkUnavailable

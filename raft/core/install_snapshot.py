@@ -55,7 +55,10 @@ def _begin_transfer(state: RaftState, progress: Progress, lowest_index: int) -> 
 def handle_snapshot_wanted(state: RaftState, source: str, message: SnapshotWanted) -> None:
     """Begin a transfer to a follower that has lost its state. The next tick sends the first chunk."""
     progress = state.progress.get(source)
-    if progress is None or message.term != state.current_term or progress.sending.snapshot is not None:
+    if progress is None or message.term != state.current_term:
+        return
+    progress.wants_state_until = state.now + state.options.election_timeout
+    if progress.sending.snapshot is not None:
         return
     if _begin_transfer(state, repair := Progress(0, state.now), message.last_index):
         progress.repair = repair

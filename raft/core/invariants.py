@@ -16,6 +16,7 @@ from .events import (
     ChangeConfiguration,
     Durable,
     Event,
+    KnownCommitted,
     Persist,
     Propose,
     Receive,
@@ -302,6 +303,10 @@ def _check_commit(before: Summary, state: RaftState, event: Event) -> None:
     if commit_index < before.commit_index:
         raise AssertionError(f"commit index went back from {before.commit_index} to {commit_index}")
     if commit_index == before.commit_index:
+        return
+    if isinstance(event, KnownCommitted):
+        if (commit_index, state.log.term_at(commit_index)) != (event.index, event.term):
+            raise AssertionError(f"committed {commit_index} by the word that {event.index} of term {event.term} is")
         return
     if Role.LEADER in (before.role, state.role) and state.current_term == before.current_term:
         _check_counted(before, state)

@@ -26,6 +26,10 @@ class Progress:
     match_index: int = 0
     matched_at: int = 0
     """When ``match_index`` last advanced, nanoseconds."""
+    kept_up_at: int = 0
+    """When the follower last acknowledged new entries or the whole log, nanoseconds; at first, when it was added."""
+    wants_state_until: int = 0
+    """Until when the follower counts as lacking its state, because it has asked for a copy, nanoseconds."""
     lost_index: int = 0
     """If the follower has lost entries that it had acknowledged, its ``match_index`` before the loss; otherwise 0."""
     loss_probe: tuple[int, int] = (0, 0)
@@ -65,6 +69,9 @@ class Progress:
     """The transfer of a snapshot to a follower that has lost only its state. It runs beside the replication of entries,
     because the cluster may need this follower's acknowledgements meanwhile.
     """
+
+    def __post_init__(self) -> None:
+        self.kept_up_at = self.contact_at
 
     @property
     def sending(self) -> Progress:

@@ -55,7 +55,7 @@ def handle_install_snapshot_response(state: RaftState, source: str, message: Ins
     if progress is None:
         return
     if message.installed:
-        progress.repair = None
+        progress.repair, progress.wants_state_until = None, 0
         _matches(state, source, progress, message.last_index)
     elif chunk_answered(state, progress.sending, message) and not state.lost_quorum():
         send_chunk(state, source, progress.sending)
@@ -67,6 +67,8 @@ def _matches(state: RaftState, source: str, progress: Progress, match_index: int
         return  # The index is beyond this leader's log, so the response is invalid.
     if progress.lost_index and progress.still_missing(match_index, state.log.previous_index):
         return
+    if match_index > progress.match_index or match_index == state.log.last_index:
+        progress.kept_up_at = state.now
     if progress.acknowledged(match_index):
         progress.matched_at = state.now
         if match_index >= state.commit_index:

@@ -17,7 +17,7 @@ from .messages import AppendEntries, Message
 from .options import Options
 from .pending import ForwardedRead, Incoming, Offer, PendingRead, Transfer
 from .progress import Progress
-from .quorum import quorum_value
+from .quorum import VoteResult, quorum_value, vote_result
 from .sizes import LogSizes
 
 
@@ -311,6 +311,39 @@ class RaftState:
     def committed_configuration(self) -> Configuration:
         """The newest configuration that is known to be committed."""
         return self.configuration_at(self.commit_index)[1]
+
+    def is_behind_log(self, peer: str) -> bool:
+        """Whether this leader can send the follower no entries until it has installed a snapshot."""
+        progress = self.progress.get(peer)
+        return progress is not None and (
+            progress.snapshot is not None or progress.next_index <= self.snapshot_only_index
+        )
+
+    def waits_for_copy(self, peer: str) -> bool:
+        """Whether the follower can apply nothing until this leader has sent it the state.
+
+        Such a follower has no outcomes to report, and could not serve as the leader.
+        """
+        progress = self.progress.get(peer)
+        return progress is not None and (self.now < progress.wants_state_until or self.is_behind_log(peer))
+
+    @property
+    def commit_needs_copy(self) -> bool:
+        """Whether this leader can commit nothing until a follower that is behind its log has a copy of the state.
+
+        That copy must then not wait for anything to be committed.
+        """
+        if not self.whole_wanted:
+            return False
+        since = self.now - self.options.election_timeout
+        behind = [peer for peer, each in self.progress.items() if each.contact_at > since and self.is_behind_log(peer)]
+        current = [
+            peer for peer, each in self.progress.items() if each.kept_up_at > since and not self.is_behind_log(peer)
+        ]
+        return self._is_quorum_with(current + behind) and not self._is_quorum_with(current)
+
+    def _is_quorum_with(self, peers: list[str]) -> bool:
+        return vote_result(self.configuration, dict.fromkeys([self.node_id, *peers], True)) is VoteResult.WON
 
     def lost_quorum(self) -> bool:
         """Check-quorum: nothing has come from a quorum for an election timeout (thesis section 6.2)."""

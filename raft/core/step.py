@@ -26,6 +26,7 @@ from .events import (
     Durable,
     EntriesRead,
     Event,
+    KnownCommitted,
     PeerDown,
     Propose,
     Read,
@@ -149,6 +150,8 @@ class Raft(RaftState):
                 membership.handle_change_configuration(self, event)
             case TransferLeadership():
                 transfer.handle_transfer(self, event)
+            case KnownCommitted():
+                commitment.known_committed(self, event)
             case Spare():
                 self.spare_peers = event.peers
             case _:

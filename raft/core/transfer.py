@@ -37,12 +37,15 @@ def _heard_lately(state: RaftState, peer: str) -> bool:
 
 
 def _best_target(state: RaftState) -> str:
-    """The most up-to-date responsive voter of the incoming configuration."""
-    candidates = [peer for peer in state.configuration.voters if _heard_lately(state, peer)]
+    """The most up-to-date responsive voter of the incoming configuration that has its state."""
+    voters = state.configuration.voters
+    candidates = [peer for peer in voters if _heard_lately(state, peer) and not state.waits_for_copy(peer)]
     return max(candidates, key=lambda peer: (state.progress[peer].match_index, peer), default="")
 
 
 def _why_not(state: RaftState, target: str) -> str:
+    if not target and any(_heard_lately(state, peer) for peer in state.configuration.voters):
+        return "the voters that respond wait for a copy of the state"
     if not target:
         return "no other voter has responded recently"
     if target == state.node_id:
@@ -64,17 +67,17 @@ def transfer_before_removal(state: RaftState) -> None:
 
 
 def drive_transfer(state: RaftState) -> None:
-    """Send TimeoutNow once the target has the whole log, or abandon the transfer at its deadline."""
+    """Send TimeoutNow once the target has its state and the whole log, or abandon the transfer at its deadline."""
     transfer = state.transfer
     assert transfer is not None
     # The target is still a voter, because membership changes are refused during a transfer.
-    match_index = state.progress[transfer.target].match_index
+    is_waiting = state.waits_for_copy(transfer.target)
+    can_lead = state.progress[transfer.target].match_index == state.log.last_index and not is_waiting
     if state.now >= transfer.deadline:
-        state.out.transfer = TransferEnded(transfer.target, f"{transfer.target} did not take over in time")
+        why = "still waits for a copy of the state" if is_waiting else "did not take over in time"
+        state.out.transfer = TransferEnded(transfer.target, f"{transfer.target} {why}")
         state.transfer = None
-    elif match_index == state.log.last_index and (
-        not transfer.told_at or state.now - transfer.told_at >= state.options.heartbeat_interval
-    ):
+    elif can_lead and (not transfer.told_at or state.now - transfer.told_at >= state.options.heartbeat_interval):
         # From now on the target may win votes at any time, regardless of the lease.
         state.lease_forfeited = True
         transfer.told_at = max(state.now, 1)

@@ -10,7 +10,6 @@ from collections.abc import Callable
 
 from ...core.entry import Entry, Snapshot
 from ...core.events import SnapshotNotTaken
-from ...core.snapshot import label_at
 from ..budget import Budget
 from ..handle import LoopHandle
 from ..log_reader import LogReader
@@ -53,6 +52,8 @@ class ApplyBacklog:
         """Entries that were read from disk and are not yet applied."""
         self._reading_from = 0
         """The first index of the read in progress, or 0."""
+        self._last: Entry | None = None
+        """The entry that was applied last. The log may no longer have it in memory."""
         self._scheduled = False
         self._budget = Budget(loop, self._continue)
 
@@ -70,15 +71,6 @@ class ApplyBacklog:
             raise AssertionError(f"snapshot of {label.last_index} requested, but {applied} is applied")
         self._due, self._due_whole = label, whole
         self._take_due()
-
-    def snapshot_earlier(self) -> None:
-        """Take the requested snapshot at the applied index, if the application's machine cannot go further now."""
-        due, staging, raft, applied = self._due, self._staging, self._raft, self._applier.last_applied
-        if due is None or staging is None or staging.busy or not staging.limit() <= staging.staged_index == applied:
-            return
-        if max(raft.log.window_start - 1, raft.stored_snapshot_index) <= applied < due.last_index:
-            self._due = label_at(raft, applied)
-            self._take_due()
 
     def when_at_rest(self, callback: Callable[[], None]) -> None:
         """Call back once all machines are at the applied index, so that their state can be captured."""
@@ -118,6 +110,7 @@ class ApplyBacklog:
                 entries = staging.cleared()
             if entries:
                 self._applied(entries, self._budget)
+                self._last = entries[self._applier.last_applied - entries[0].index]
         self._take_due()
         has_more = self._progress() != before and self._applier.last_applied < self._limit()
         if has_more and not self._loop.stopped and not self._budget.spent:
@@ -161,9 +154,32 @@ class ApplyBacklog:
             return  # The entry that could not be applied may have changed a part of the state.
         while self._awaiting_rest:
             self._awaiting_rest.pop(0)()
-        if due is not None and due.last_index == self._applier.last_applied:
+        if due is None:
+            return
+        if due.last_index == self._applier.last_applied:
             self._due = None
             self._take(due, self._due_whole)
+        elif self._copy_is_blocked():
+            self._due = None
+            self._take(self._applied_label(), True)
+
+    def _copy_is_blocked(self) -> bool:
+        """Whether the next entry waits for a verdict that cannot commit before a follower has its copy.
+
+        The copy then ends before that entry.
+        """
+        raft, staging = self._raft, self._staging
+        if staging is None or not raft.commit_needs_copy:
+            return False
+        return raft.snapshot_only_index <= self._applier.last_applied and staging.limit() <= staging.staged_index
+
+    def _applied_label(self) -> Snapshot:
+        raft, last = self._raft, self._last
+        if last is None or last.index != self._applier.last_applied:
+            assert raft.snapshot is not None
+            return raft.snapshot._replace(size_bytes=0, checksum=0)
+        configuration_index, configuration = raft.configuration_at(last.index)
+        return Snapshot(last.index, last.term, last.time_ns, configuration, configuration_index)
 
     # -- reading -----------------------------------------------------------------------------------
 

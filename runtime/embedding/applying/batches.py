@@ -45,6 +45,8 @@ class Batch:
     """The last entry whose mark another build has computed, before this node was restarted."""
     contradicted: int = 0
     """An abandoned entry that the machine's files have applied."""
+    left_out: list[int] = field(default_factory=list)
+    """The entries that the machine's files had passed without applying them, before this node was restarted."""
     is_edited: bool = False
     """Whether another program may have written to the machine's files since the previous batch."""
     digest: bytes | None = None

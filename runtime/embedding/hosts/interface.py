@@ -17,6 +17,7 @@ from ....storage.directory.identity import DataDirectory
 from ....storage.snapshots.store import FileSnapshotStore
 from ..applying.applier import CannotApply, Orders, ProposalApplier
 from ..applying.batches import Batch, Job
+from ..applying.snapshot_head import Position
 
 T = TypeVar("T")
 _EMBEDDED = int(EntryKind.EMBEDDED)
@@ -112,6 +113,10 @@ class MachineHost(Protocol):
     @property
     def is_empty(self) -> bool:
         """Whether the machine has started without any state of its own."""
+
+    @property
+    def stored(self) -> Position:
+        """The last entry that the machine's own files hold."""
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         """Decode a snapshot, on any thread, without changing the machine."""

@@ -14,7 +14,7 @@ from typing import Any
 from ....base.errors import NotLeader, StateMismatch
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, Snapshot
-from ....raft.core.events import StateWanted
+from ....raft.core.events import KnownCommitted, StateWanted
 from ....raft.node.apply.staging import Condition, OnCaptured, Phase
 from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
@@ -286,6 +286,9 @@ class Staging(LoopObserver):
         self.busy = False
         if not lack:
             self._referee.installed(is_copy=is_copy, had_given_way=was_wrong)
+            if (stored := self.host.stored).index > self._loop.raft.commit_index:
+                # Files can be copied only at their own position, so the replay must get there without a quorum.
+                self._loop.feed(KnownCommitted(self._loop.now(), stored.index, stored.term))
         self._replaced(lack)
         self.wake()
         if not self.opened.done():

@@ -61,8 +61,10 @@ def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
         return None
     if skipped := _skipped(tally):
         return skipped
-    furthest = max(ballots.values(), key=lambda each: each.applied)
-    if furthest.applied > decided:  # A node applies only what is settled, or needs no votes.
+    # A node applies only what is settled, needs no votes, or went into a copy that a majority needed.
+    # Of a copy and its source, only the source has the marks.
+    furthest = max(ballots.values(), key=lambda each: (each.applied, -each.after))
+    if furthest.applied > decided:
         return Settle(_outcomes(tally, furthest, furthest.applied, firm=furthest.firm), at_once=True)
     votes = {node: first for node, each in ballots.items() if (first := _first_vote(each, tally))}
     if not votes:

@@ -23,6 +23,7 @@ class Docket:
         self.abandoned_at = 0
         """The index of the latest such record, whichever entry it is about."""
         self.scans: dict[int, Scan] = {}
+        """``KnownOutcomes`` fills this, as the machine comes near."""
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
         unconfirmed = self.unconfirmed()
@@ -34,7 +35,7 @@ class Docket:
     def unconfirmed(self) -> list[tuple[Entry, Verdict]]:
         """The verdicts in this node's log that are not known to be committed."""
         raft, log = self._raft, self._raft.log
-        return list(_verdicts(log.slice(max(raft.commit_index + 1, log.window_start), log.last_index)))
+        return list(verdicts_in(log.slice(max(raft.commit_index + 1, log.window_start), log.last_index)))
 
     def continue_from(self, index: int, record: MachineRecord) -> None:
         self.read_index = index
@@ -52,7 +53,7 @@ class Docket:
         entries = [
             each for each in log.slice(max(self.read_index + 1, log.window_start), index) if each.kind == _CLUSTER
         ]
-        for entry, verdict in _verdicts([*older, *entries]) if older or entries else ():
+        for entry, verdict in verdicts_in([*older, *entries]) if older or entries else ():
             if entry.index <= self.read_index:
                 continue
             self.record = record_after(self.record, verdict, entry)
@@ -60,8 +61,6 @@ class Docket:
             if isinstance(verdict, Abandoned):
                 self.abandoned[verdict.index], self.abandoned_at = verdict, entry.index
                 self.last_abandonment = max(self.last_abandonment, (verdict.index, entry.index))
-            elif isinstance(verdict, Scan):
-                self.scans[entry.index] = verdict
             elif isinstance(verdict, Admitted):
                 self._programs.append(verdict)
                 self._changes.append(entry.index)
@@ -108,7 +107,7 @@ class Docket:
         del self._programs[:at], self._changes[:at]
 
 
-def _verdicts(entries: list[Entry]) -> Iterator[tuple[Entry, Verdict]]:
+def verdicts_in(entries: list[Entry]) -> Iterator[tuple[Entry, Verdict]]:
     for entry in [entry for entry in entries if entry.kind == _CLUSTER]:
         if isinstance(change := decode_change(entry), Verdict):
             yield entry, change

@@ -52,8 +52,6 @@ class Judge(LoopObserver):
         self._waiting = (0, 0)
         """The entry whose votes are awaited, and since when."""
         self._ignored: set[str] = set()
-        self._stuck = (-1, 0)
-        """The commit index while a follower waits for a snapshot, and since when."""
         self._is_urgent = self._has_majority = False
         self._awaits_record = False
         """Whether a verdict is on its way into the log, or has had to wait for another. Nothing may overtake it."""
@@ -89,7 +87,6 @@ class Judge(LoopObserver):
             self._look_at = now + self._loop.raft.options.heartbeat_interval // 2
             self.look()
             self._look_at_differences()
-            self._make_way_for_snapshot(now)
         elif self._awaits_record:
             self.look()
         if self._is_urgent:
@@ -128,7 +125,8 @@ class Judge(LoopObserver):
         awaited = [
             node
             for node in voters
-            if node not in absent and (ballots[node].able if node in ballots else members.has_machine(node))
+            if not (node in absent or raft.waits_for_copy(node))
+            and (ballots[node].able if node in ballots else members.has_machine(node))
         ]
         # A ballot from before the latest abandonment may count on that entry.
         entry, record = self._docket.last_abandonment
@@ -241,21 +239,6 @@ class Judge(LoopObserver):
             marks = dict(islice(marks.items(), fitting))
             through = max(marks)
         return Settled(after, through, pack(after, marks), first.build, firm)
-
-    def _make_way_for_snapshot(self, now: int) -> None:
-        """Nothing commits if the majority includes a voter that is behind the compacted log. It needs a snapshot.
-
-        A snapshot needs settled entries, and those need that voter's ballot or a committed record. To break this
-        circle, the leader's state counts by itself. The snapshot then makes it the majority's.
-        """
-        raft = self._loop.raft
-        if not raft.whole_wanted or raft.commit_index == raft.log.last_index:
-            self._stuck = -1, now
-        elif self._stuck[0] != raft.commit_index:
-            self._stuck = raft.commit_index, now
-        elif now >= self._stuck[1] + PATIENCE_TIMEOUTS * raft.options.election_timeout:
-            self._witness.settle_alone()
-            self._loop.executor.backlog.snapshot_earlier()
 
     def _look_at_differences(self) -> None:
         docket = self._docket

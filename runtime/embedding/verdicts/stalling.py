@@ -134,7 +134,8 @@ class StallWatch(LoopObserver):
 
     def _hand_over(self, now: int) -> None:
         raft, stalled = self._loop.raft, self.reports()
-        if able := [peer for peer in raft.voting_peers if raft.progress[peer].heard and peer not in stalled]:
+        heard = [peer for peer in raft.voting_peers if raft.progress[peer].heard]
+        if able := [peer for peer in heard if peer not in stalled and not raft.waits_for_copy(peer)]:
             self._hand_over_at = now + raft.options.election_timeout
             # Choose by chance, so that a voter that cannot take over is not chosen for ever.
             target = able[self._randomness.between(0, len(able) - 1)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import partial
 
 from ....base.logs import get_logger
 from ....raft.core.entry import Entry, Snapshot
@@ -16,16 +15,14 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
-from ..applying.marks import ENQUEUES, Marks, agree, behind, pack, unpack
+from ..applying.marks import Marks, agree, behind
 from ..hosts.staging import Staging
 from .decide import subject_of
 from .docket import Docket
+from .known import KnownOutcomes, unpacked
 from .repair import COPIES_MAX, Repair
 
 _LOG = get_logger("fencepost.embedding")
-
-EARLY_MAX = 256
-"""How many announcements are kept while an earlier one is missing. The log's record replaces any that is lost."""
 
 
 class Witness(LoopObserver):
@@ -44,13 +41,9 @@ class Witness(LoopObserver):
         self._program = staging.applier.program
         self._features = frozenset(self._program.features.known)
         self._premature = repair.premature(staging.applier.skip_entries)
-        self._known: deque[Outcomes | Settled] = deque()
-        """The cluster's outcomes from the staged index on, in order. A record is unpacked when it is needed."""
-        self._hints = [_unpacked(each) for each in docket.hints]
+        self._known = KnownOutcomes(loop, docket, self._has_learned)
         self._usual: tuple[Admitted | None, Orders] | None = None
         """The orders for most batches, and the program to which they belong."""
-        self._early: deque[Outcomes] = deque(maxlen=EARLY_MAX)
-        self._settled = docket.record.settled
         self._told = self._needs_reading = self._vote_at = self._weak_through = 0
         self._owes_vote = False
         self._first_new = loop.raft.log.last_index + 1
@@ -69,6 +62,8 @@ class Witness(LoopObserver):
         self._marks: Marks = {}
         """This node's own, from ``_marks_after`` on. Those that the log has recorded are dropped."""
         self._unsettled: deque[tuple[int, int]] = deque()
+        self._left_out: set[int] = set()
+        """See ``Batch.left_out``. The record that abandons such an entry may be read only after its replay."""
 
     # -- Referee ------------------------------------------------------------------------------------
 
@@ -93,7 +88,7 @@ class Witness(LoopObserver):
             abandoned=docket.abandoned_from(index),
             premature=self._premature,
             scans=docket.scans,
-            is_silent=partial(_is_silent, (*self._known_up_to(index + PIECE_ENTRIES), *self._hints)),
+            is_silent=self._known.silence_up_to(index + PIECE_ENTRIES),
             is_copy=votes and bool(self._source()),  # Without votes, no scan would ever confirm the copy.
             knows_fields=bool(admitted and admitted.features and self._features.issuperset(admitted.features)),
         )
@@ -102,12 +97,28 @@ class Witness(LoopObserver):
         return orders, last
 
     def safe_index(self) -> int:
-        return self._docket.safe_index()
+        # What the files hold is replayed from their bookmarks, which include the verdicts that they relied on.
+        return self._known.limit(max(self._docket.safe_index(), self._staging.host.stored.index))
 
     def cleared_index(self) -> int:
         if self._repair.standing.differs_at:
             return 0
+        if self._unsettled and self._loop.raft.commit_needs_copy and not self._is_contradicted():
+            # No vote or record can come before the copy, and the copy needs these entries applied. The follower will
+            # then have this node's outcomes. They stay unsettled, so a later verdict is still compared with them.
+            return self._staging.reached_index
         return self._unsettled[0][0] - 1 if self._unsettled else self._staging.reached_index
+
+    def _is_contradicted(self) -> bool:
+        """Whether this leader's log has a verdict against its own outcomes, which it has not been able to commit."""
+        for _, verdict in self._docket.unconfirmed():
+            if isinstance(verdict, Abandoned) and self._has_applied(verdict.index):
+                return True
+            if isinstance(verdict, Settled):
+                known = unpacked(verdict)
+                if not all(self._agrees(index, own, known) for index, own in self._unsettled):
+                    return True
+        return False
 
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
@@ -122,6 +133,7 @@ class Witness(LoopObserver):
             self.skipped |= self._staging.applier.skipped_locally
         if orders.votes:
             self._unsettled += batch.marks.items()
+        self._left_out.update(batch.left_out)
         if batch.contradicted:
             self._applied_anyway(batch.contradicted)
         if (failure := batch.failure) is not None and failure.error and self.survives(failure):
@@ -147,14 +159,15 @@ class Witness(LoopObserver):
             self._repair.copied(had_given_way=had_given_way)
         elif self._repair.standing.differs_at and self._staging.host.is_empty:  # The wrong files were moved away.
             self._repair.is_sound_again()
+        self._check()
         self._show()
 
     # -- the cluster's outcomes ---------------------------------------------------------------------
 
     def _follow(self, at: int, verdict: Verdict) -> None:
         standing = self._repair.standing
+        self._known.read(at, verdict)
         if isinstance(verdict, Settled):
-            self._learn(verdict)
             self._drop_marks(verdict.through)
         elif isinstance(verdict, Abandoned):
             self._abandoned(verdict.index)
@@ -171,8 +184,12 @@ class Witness(LoopObserver):
         if staging.failure is not None and staging.failure.index == index:
             staging.go_on()
             self._show()
-        elif self._from < index <= staging.reached_index and index not in self.skipped:
+        elif self._has_applied(index):
             self._applied_anyway(index)
+
+    def _has_applied(self, index: int) -> bool:
+        is_staged = self._from < index <= self._staging.reached_index
+        return is_staged and index not in self.skipped and index not in self._left_out
 
     def told(self, peer: str, outcomes: Outcomes) -> None:
         """The leader announces outcomes on which a majority agrees. A stalled node makes do with their records."""
@@ -180,68 +197,44 @@ class Witness(LoopObserver):
             self._needs_reading = max(self._needs_reading, outcomes.read_index)
             self._told = outcomes.through
             self._loop.lazy.is_spare = self._loop.raft.node_id in outcomes.spare
-            self._early.append(outcomes)
             has_waited = bool(self._unsettled)
-            self._learn()
+            self._known.announced(outcomes)
             self._check()
             if has_waited:
                 self._staging.wake()
 
-    def settle_alone(self) -> None:
-        """Take this leader's own outcomes for the cluster's, unless its log says otherwise."""
-        reached, verdicts = self._staging.reached_index, [each for _, each in self._docket.unconfirmed()]
-        if any(isinstance(each, Abandoned) and each.index <= reached for each in verdicts):
-            return
-        for each in verdicts:
-            if isinstance(each, Settled):
-                self._learn(each)
-        if self._unsettled:
-            self._learn(Settled(reached, reached, pack(reached, {}), self._program.build, firm=False))
+    def _has_learned(self) -> None:
         self._check()
         self._staging.wake()
 
-    def _learn(self, record: Settled | None = None) -> None:
-        if record is not None and record.through > self._settled:
-            self._known.append(record)
-            self._settled = record.through
-        early = self._early
-        while early and early[0].after <= max(self._settled, self._loop.applier.last_applied):
-            if (outcomes := early.popleft()).through > self._settled:
-                self._known.append(outcomes)
-                self._settled = outcomes.through
-
-    def _known_up_to(self, index: int) -> Iterable[Outcomes]:
-        for at in range(len(self._known)):
-            if isinstance(each := self._known[at], Settled):
-                each = self._known[at] = _unpacked(each)
-            yield each
-            if each.through >= index:
-                break
+    def _agrees(self, index: int, own: int, known: Outcomes) -> bool:
+        if index <= self._docket.record.split_index:
+            return True
+        return agree(own, known.marks.get(index, 0), same_build=known.build == self._program.build)
 
     def _check(self) -> None:
         """Compare this node's outcomes with the cluster's, as far as both are known."""
-        unsettled, staging, void_through = self._unsettled, self._staging, self._docket.record.split_index
+        unsettled, staging = self._unsettled, self._staging
         while self._known and not self._repair.standing.differs_at:
-            known = next(iter(self._known_up_to(0)))
-            marks, same_build = known.marks, known.build == self._program.build
+            known = self._known.first()
+            marks = known.marks
             while unsettled and unsettled[0][0] <= known.through:
                 index, own = unsettled[0]
-                theirs = marks.get(index, 0)
-                if own != theirs and index > void_through and not agree(own, theirs, same_build=same_build):
+                if own != marks.get(index, 0) and not self._agrees(index, own, known):
                     return self._differs(index, known)
                 unsettled.popleft()
             if not known.firm:
                 self._weak_through = known.through
             if known.through > staging.reached_index:
                 break
-            self._known.popleft()
+            self._known.drop_first()
         if (failure := staging.failure) and self._fails_alone(failure) and not self._loop.applier.stalled:
             self._show()
         return None
 
     def _fails_alone(self, failure: CannotApply) -> bool:
         # An announcement can overtake the record that abandons the entry.
-        is_settled = failure.index <= self._settled and self._docket.read_index >= self._needs_reading
+        is_settled = failure.index <= self._known.through and self._docket.read_index >= self._needs_reading
         return is_settled and bool(failure.error) and self.survives(failure)
 
     # -- giving way ---------------------------------------------------------------------------------
@@ -303,7 +296,7 @@ class Witness(LoopObserver):
             staged=applier.last_applied if is_wrong else staging.reached_index,
             marks=marks,
             read_index=self._docket.read_index,
-            firm=self._weak_through <= after,
+            firm=self._weak_through <= after and not self._is_applied_alone(),
             votes=bool(self._unsettled) or bool(admitted and admitted.votes),
             able=not applier.stalled,
             build=self._program.build,
@@ -320,6 +313,9 @@ class Witness(LoopObserver):
             inherits=bool(marks) and next(iter(marks)) <= self._inherited,
             is_edited=self._is_edited(),
         )
+
+    def _is_applied_alone(self) -> bool:
+        return bool(self._unsettled) and self._unsettled[0][0] <= self._loop.applier.last_applied
 
     def is_firm_since(self, index: int) -> bool:
         return self._from < index and self._weak_through < index
@@ -352,13 +348,13 @@ class Witness(LoopObserver):
 
     def role_changed(self, change: RoleChange) -> None:
         self._told = self._vote_at = 0
-        self._early.clear()
+        self._known.drop_early()
         self._loop.lazy.is_spare = False
 
     def restored(self, snapshot: Snapshot) -> None:
         if snapshot.last_index > self._docket.read_index:
             self._docket.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)
-        self._settled = max(self._settled, self._docket.record.settled)
+            self._known.continue_from_docket()
         self._begin(snapshot.last_index)
 
     def before_turn_ends(self, now: int) -> None:
@@ -374,13 +370,5 @@ class Witness(LoopObserver):
         self._docket.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
         self.skipped = {index for index in self.skipped if index > raft.log.previous_index}
         self._vote()
-
-
-def _unpacked(record: Settled) -> Outcomes:
-    marks = unpack(record.after, record.marks)
-    return Outcomes(0, record.after, record.through, marks, record.build, record.firm, 0)
-
-
-def _is_silent(known: tuple[Outcomes, ...], index: int) -> bool:
-    """Whether the cluster has settled that this entry enqueues nothing."""
-    return any(each.known_after < index <= each.through and not each.marks.get(index, 0) & ENQUEUES for each in known)
+        if raft.commit_needs_copy:
+            self._staging.wake()

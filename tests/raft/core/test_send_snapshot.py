@@ -9,6 +9,7 @@ from fencepost.raft.core.configuration import Change, ChangeKind, Configuration,
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import (
     ChunkUnavailable,
+    KnownCommitted,
     Role,
     SnapshotTaken,
 )
@@ -20,7 +21,7 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
 
-from .single_node import THREE, SingleNode, entry, label
+from .single_node import THREE, SingleNode, entries, entry, label
 
 HEARTBEAT = 100 * MILLISECOND
 CHUNKS = Options(chunk_bytes=4, chunk_timeout=300 * MILLISECOND, retained_entries=0)
@@ -276,3 +277,37 @@ def test_after_a_forced_recovery_a_joining_node_never_sees_the_old_configuration
     node.acknowledge("n2", 0)
     assert [chunk.message.snapshot.last_index for chunk in node.chunks] == [4]
     assert not any(message.entries for message in node.take("n2"))
+
+
+# -- a follower that waits for a copy -------------------------------------------------------------------
+
+
+def test_follower_that_is_behind_the_log_is_not_chosen_to_lead() -> None:
+    node = sending()
+    node.advance(2 * SECOND // 3)
+    answer(node, 4, sent_at=node.now)
+    node.advance(2 * SECOND // 3)  # Only n3 has responded within the election timeout.
+    answer(node, 8, sent_at=node.now)
+    assert node.transfer().detail == "the voters that respond wait for a copy of the state"
+
+
+@pytest.mark.parametrize("keeps_up", [True, False])
+def test_commit_needs_a_copy_once_the_other_follower_no_longer_keeps_up(keeps_up: bool) -> None:
+    node = leader()
+    node.raft.snapshot_is_whole = False
+    node.refuse("n3", 6, (0, 0))
+    node.propose(b"x")
+    node.settle()
+    assert node.raft.whole_wanted
+    for _ in range(3):
+        assert not node.raft.commit_needs_copy
+        node.advance(SECOND // 3 + 1)
+        node.acknowledge("n2", 8 if keeps_up else 7)  # A follower whose disk hangs still answers heartbeats.
+        node.refuse("n3", 6, (0, 0))
+    assert node.raft.commit_needs_copy is not keeps_up
+
+
+@pytest.mark.parametrize(("index", "term", "committed"), [(2, 1, 2), (2, 2, 0), (4, 1, 0)])
+def test_executed_entry_counts_as_committed_only_if_this_log_has_it(index: int, term: int, committed: int) -> None:
+    node = SingleNode(term=2, log=entries(1, 1, 2))
+    assert node.step(KnownCommitted(node.now, index, term)).apply_to == committed

@@ -148,6 +148,10 @@ class DiskHost:
     def is_empty(self) -> bool:
         return self.state.was_empty
 
+    @property
+    def stored(self) -> Position:
+        return self.state.stored
+
     def install(self, snapshot: Snapshot | None, done: Callable[[str], None], *, is_wrong: bool) -> None:
         """That snapshot is durable, so a crash only repeats this."""
         adopted, self._adopted = self._adopted, (None, Ids())

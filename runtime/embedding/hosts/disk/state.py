@@ -273,7 +273,9 @@ class DiskState(Generic[C, R]):
             batch.inherited = min(index, self._inherited)
         if executed := applier.executed:
             self._last = entry
-            if index in applier.orders.abandoned and executed[0] not in (Status.ABANDONED, Status.INVALID):
+            if executed[0] in (Status.ABANDONED, Status.INVALID):
+                batch.left_out.append(index)
+            elif index in applier.orders.abandoned:
                 batch.contradicted = batch.contradicted or index
         return result
 

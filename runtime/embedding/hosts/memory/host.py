@@ -10,6 +10,7 @@ from .....raft.core.entry import Entry, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.budget import BUDGET_NS
 from ...applying.batches import Batch, Job, reaches_point, run_batch
+from ...applying.snapshot_head import Position
 from ..interface import Answer, Query, Site
 from .state import EmbeddedMachine, Prepared
 
@@ -24,6 +25,7 @@ class MemoryHost:
     adopted_is_whole = True
     is_closing = False
     is_empty = True
+    stored = Position()
 
     def __init__(self, applier: EmbeddedMachine[Any, Any], initial: Callable[[], Iterable[bytes]]) -> None:
         """``initial`` gives a snapshot of the application's state from before the first entry."""

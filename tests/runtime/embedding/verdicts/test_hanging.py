@@ -1,0 +1,71 @@
+"""A follower whose machine hangs keeps a bounded number of the cluster's outcomes, and reads the rest from its log."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from fencepost.runtime.embedding.verdicts import known
+
+from ....waiting import eventually_async
+from ..disk.support import pass_time, simulated
+from .support import Stores, corrected
+
+pytestmark = pytest.mark.slow
+
+KEPT_MAX = 4
+WRITES = 40
+
+
+@pytest.fixture(autouse=True)
+def few_kept(monkeypatch):
+    monkeypatch.setattr(known, "KEPT_MAX", KEPT_MAX)
+
+
+async def write_while_n3_hangs(fleet, window, last="tea"):
+    """Returns a function that lets the machine go on."""
+    await fleet.transfer_leadership("n1")
+    await fleet.nodes["n1"].propose("coffee")
+    await pass_time(3)
+    server = fleet.nodes["n3"]._started.server
+    server.raft.options = replace(server.raft.options, window_entries=window)
+    host, jobs = server.staging.host, []
+    host._run = lambda *job: jobs.append(job)
+    for item in ["tea"] * (WRITES - 1) + [last]:
+        await fleet.nodes["n1"].propose(item)
+        await pass_time(0.3)  # Each outcome gets a record of its own.
+    outcomes = server.court.witness._known
+    assert server.raft.commit_index > server.applier.last_applied + 2 * WRITES - 5
+    assert len(outcomes._kept) + len(outcomes._early) <= KEPT_MAX
+
+    def go_on():
+        del host._run
+        for job in jobs:
+            host._run(*job)
+
+    return go_on
+
+
+@pytest.mark.parametrize("window", [3, 1000])
+@simulated
+async def test_a_machine_that_has_hung_catches_up_without_a_copy(window):
+    async with Stores(corrected, corrected, corrected) as fleet:
+        (await write_while_n3_hangs(fleet, window))()
+        await fleet.nodes["n1"].propose("tea")
+        assert (await fleet.stocks(), fleet.copies) == ({"coffee": 1, "tea": WRITES + 1}, {})
+
+
+@pytest.mark.parametrize("window", [3, 1000])
+@simulated
+async def test_outcomes_that_were_read_again_are_compared(window, caplog):
+    async with Stores(corrected, corrected, corrected) as fleet:
+        go_on = await write_while_n3_hangs(fleet, window, last="coffee")
+        last_index = (await fleet.nodes["n1"].propose("tea")).index
+        fleet.alter("n3", "UPDATE stock SET count = 7")
+        go_on()
+        repair = fleet.nodes["n3"]._started.server.court.witness._repair
+        await eventually_async(lambda: fleet.copies["n3"] or repair.standing.differs_at)
+        assert f"the outcome of entry {last_index - 2} is not" in caplog.text
+        await fleet.copied("n3")
+        assert await fleet.stocks() == {"coffee": 2, "tea": WRITES}
