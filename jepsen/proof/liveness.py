@@ -1,7 +1,8 @@
 """Checks that a healed cluster recovers within a bound and then stays stable.
 
 A cluster has recovered when its leader is active, pending commands have finished, a new command succeeds, every member
-has the whole log and the configuration is not joint.
+has the whole log and the configuration is not joint. If only a majority was healed, it must first do that by itself,
+and serve writes and reads. Only then does the operator replace the others.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from ...outbox.state.command_state import CommandState
 from ...outbox.state.loss_table import Lost
 from ...outbox.state.record import TERMINAL
 from ..invariants.outbox.losses import missing_effects
+from ..sim.registers import write
 from ..sim.users.clients import Client
 from ..sim.users.decisions import Decisions
 
@@ -36,6 +38,8 @@ ALIVE_WITHIN_NS = 120 * SECOND
 LIMITS_FOR_NS = 20 * SECOND
 """How long backlog limits stay after healing. Commands in doubt and blocked lanes could fill a backlog for ever."""
 POLL_NS = 100 * MILLISECOND
+FRESH_KEY = "r-fresh"
+"""A register that no other client uses."""
 
 
 def lift_limits(world: World) -> None:
@@ -58,6 +62,8 @@ class Liveness:
         self._decisions = Decisions(world, self._operator)
         self._redo: Job | None = None
         self._used_all = False
+        self._excused: list[str] = []
+        """The members that are down for good, while the others have to serve without them."""
 
     # -- recovery -----------------------------------------------------------------------------------
 
@@ -65,6 +71,7 @@ class Liveness:
         """Run until the cluster has recovered. Raises :class:`Violation` on timeout."""
         world = self._world
         began_ns = world.now_ns
+        self._excused = self._stage.lost_for_good
         world.later(LIMITS_FOR_NS, lift_limits, world)
         world.later(LEADER_WITHIN_NS // 2, self._stage.operator.put_back_directories)
         self._until(self._no_leader, LEADER_WITHIN_NS)
@@ -76,11 +83,30 @@ class Liveness:
             raise world.violation(f"liveness: a fresh command was not done: {jobs}")
         self._used_all = True
         self._until(self._why_not_recovered)
+        if self._excused:
+            self._check_writes_and_reads()
+            self._excused = []
+            self._until(self._why_not_recovered)
         self.alive_ns = world.now_ns - began_ns
         self._stage.operator.reduce_to(self._nodes)
         self._until(self._why_not_recovered)
         self._stage.retire()
         world.note("alive")
+
+    def _check_writes_and_reads(self) -> None:
+        """A write to the application's machine must succeed, and a linearizable read on each survivor must see it."""
+        stage, value = self._stage, -1
+        self._require(stage.other_client().propose("fresh-write", write(FRESH_KEY, value)))
+        for name in stage.members():
+            if name not in self._excused:
+                self._require(job := stage.other_client().read(FRESH_KEY, at=name))
+                if job.value != value:
+                    raise self._world.violation(f"liveness: a fresh write was not read: {job}")
+
+    def _require(self, job: Job) -> None:
+        self._until(lambda: "" if job.ended_ns else f"a fresh request stays open: {job}")
+        if not job.done:
+            raise self._world.violation(f"liveness: a fresh request was not done: {job}")
 
     def _until(self, problem: Callable[[], str], within_ns: int = ALIVE_WITHIN_NS) -> None:
         """Run until ``problem`` returns an empty string."""
@@ -101,7 +127,8 @@ class Liveness:
 
     def _why_not_recovered(self) -> str:
         """Why the cluster has not recovered yet; empty if it has."""
-        self._stage.operator.repair()
+        if not self._excused:
+            self._stage.operator.repair()
         why = self._no_leader()
         if why:
             return why
@@ -171,13 +198,16 @@ class Liveness:
         last = leader.raft.log.last_index
         for name in leader.raft.configuration.members:
             node = self._world.hosts[name].node
+            if name in self._excused:
+                continue
             if node is None:
                 return f"{name} is a member but is not running"
             if node.applier.last_applied < last or node.raft.log.last_index != last:
                 return f"{name} has applied {node.applier.last_applied} of {last}"
             if why := node.applier.unavailable:
                 return f"at {name}, {why}"
-            if node.driver and node.driver.version < self._world.machine_version:
+            # The version rises only while every member is connected.
+            if node.driver and node.driver.version < self._world.machine_version and not self._excused:
                 return f"the machine of {name} is still at version {node.driver.version}"
         return ""
 

@@ -46,6 +46,10 @@ class Procedure:
         self._question: Question | None = None
         self.ended = False
 
+    @property
+    def is_asking(self) -> bool:
+        return self._question is not None and self._question.open
+
     def go_on(self) -> None:
         """Request the next step and schedule another check."""
         world = self._stage.world

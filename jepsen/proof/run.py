@@ -21,6 +21,7 @@ from .faults.features import stall
 from .faults.operators import ask_about_commands
 from .initial_states.past import begin
 from .liveness import Liveness
+from .majority import lose_minority
 from .plan import Fault, Plan
 from .schedule import DISASTERS, EXTRAS, SLOW_LOAD
 from .shrink import Failure
@@ -111,7 +112,10 @@ class Run:
             finale()
         if stage.disaster is not None:
             stage = self._recover(stage.disaster)
-        stage.heal()
+        if plan.settings.get("majority_only"):
+            lose_minority(stage)
+        if not stage.lost_for_good:
+            stage.heal()
         self.liveness.check_recovery()
         stage.subscribers.finish()
         if holders:

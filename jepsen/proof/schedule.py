@@ -78,6 +78,8 @@ VOTES_SHARE = 0.5
 """The share of the machines on disk whose results wait for votes, from feature level 7."""
 ENQUEUES_SHARE = 0.4
 """The share of machines that enqueue, among the runs that start empty, at level 6 or later and without holders."""
+MAJORITY_ONLY_SHARE = 0.6
+"""The share of runs that try to heal only a majority. Some have no voter to spare, so about half of all runs do it."""
 SLOW_LOAD = "snapshot.slow-load"
 SLOW_LOAD_SHARE = 0.08
 DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
@@ -145,6 +147,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     settings.setdefault("votes", int(settings["on_disk"] and stream(seed, "votes").random() < VOTES_SHARE))
     may_enqueue = focus is NO_FOCUS and settings["level"] >= MACHINES_LEVEL and not (hard_state or holders)
     settings.setdefault("enqueues", int(may_enqueue and stream(seed, "enqueues").random() < ENQUEUES_SHARE))
+    ends_short = focus is NO_FOCUS and stream(seed, "ending").random() < MAJORITY_ONLY_SHARE
+    settings.setdefault("majority_only", int(ends_short))
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     settings["on_end_in_lane"] = int(settings["on_end"] and settings["level"] >= 5 and seed // ON_END_EVERY % 2 == 0)

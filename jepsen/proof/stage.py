@@ -90,6 +90,8 @@ class Stage:
         """
         self.wiped: dict[str, tuple[str, ...]] = {}
         """For each node whose directory was wiped, the peers that knew its previous identity."""
+        self.lost_for_good: list[str] = []
+        """The nodes that are left down when the others are healed."""
         self._base = world.network.settings
         self._network_faults: dict[object, dict[str, Any]] = {}
         self._held: dict[str, None] = {}
@@ -291,6 +293,14 @@ class Stage:
         if self.world.hosts[name].node is None:
             self.world.start(name, cut_at=cut_at, power=power)
 
+    def hold(self, name: str) -> None:
+        """Kill a node, also if it is only about to start, and keep it down until :meth:`release`."""
+        self._held[name] = None
+        self.world.kill(name)
+
+    def release(self) -> None:
+        self._held.clear()
+
     def campaign(self, name: str) -> None:
         if self.world.hosts[name].node is not None:
             self.world.campaign(name)
@@ -326,7 +336,8 @@ class Stage:
         return self._refusals[name] >= REFUSALS_MAX
 
     def is_off(self, name: str) -> bool:
-        return name in self.operator.absent or name in self._destroyed or self.given_up(name)
+        gone = (self.operator.absent, self._destroyed, self.lost_for_good)
+        return any(name in names for names in gone) or self.given_up(name)
 
     def retire(self) -> None:
         """Stop restarting nodes that exit, and kill the nodes that are no longer members."""
@@ -384,9 +395,9 @@ class Stage:
 
     def is_lost(self, name: str) -> bool:
         """Whether the node must be removed, because its disk is wiped, rolled back or corrupt, or because it never
-        started.
+        started or will never return.
         """
-        gone = (self.wiped, self.rolled_back, self.operator.absent)
+        gone = (self.wiped, self.rolled_back, self.operator.absent, self.lost_for_good)
         return any(name in names for names in gone) or self.given_up(name)
 
     def restore_directory(self, name: str, copy: SimDisk, down_ns: int) -> None:
@@ -496,4 +507,4 @@ class Stage:
                 self.restore_speed(host.node)
                 if host.node.process.paused:
                     world.resume(host.name)
-        self._held.clear()
+        self.release()

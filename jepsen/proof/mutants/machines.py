@@ -7,6 +7,7 @@ from ....runtime.embedding.applying.applier import ProposalApplier
 from ....runtime.embedding.hosts.disk.state import DiskState
 from ....runtime.embedding.hosts.staging import Staging
 from ....runtime.embedding.verdicts.gate import ProgramGate
+from ....runtime.embedding.verdicts.witness import Witness
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")
@@ -79,5 +80,17 @@ MUTANTS = (
         Staging._staged,
         "if installs != self._installs:",
         "if False:",
+    ),
+    _mutant(
+        "a restarted node does not know that its machine's file is committed",
+        Staging._installed,
+        "> self._loop.raft.commit_index:",
+        "< 0:",
+    ),
+    _mutant(
+        "a copy waits for the vote of the node that needs it",
+        Witness.cleared_index,
+        "if self._unsettled and self._loop.raft.commit_needs_copy",
+        "if False",
     ),
 )

@@ -50,6 +50,7 @@ _BEHIND = _features("machine.retries machine.crash", 8, on_disk=1, snapshot_entr
 _OLD_FILES = _features("machine.retries machine.old-file", 8, on_disk=1, snapshot_entries=8)
 _SHORT_LOG = {"snapshot_entries": 4, "retained_entries": 0, "election_timeout_ms": 1000, "heartbeat_ms": 330}
 _OVERTAKEN = _features("machine.retries machine.slow network.flapping", 20, on_disk=1, think_ms=300, **_SHORT_LOG)
+_MAJORITY = _features("machine.retries", 2, on_disk=1, votes=1, level=7, majority_only=1, **_SHORT_LOG)
 _CHANGES = _features("machine.crash", 8, enqueues=3, on_disk=1, snapshot_entries=60)
 _FAILOVERS = _features("process.step-down", 12, enqueues=6, level=6, snapshot_entries=60, **_SLOW_LINKS)
 _RESTORED_CHANGES = _features("cluster.restore", 1, enqueues=1, level=6, resources="keyed naked", **_SLOW_LINKS)
@@ -137,6 +138,8 @@ RARE = {
         "machine.retries machine.upgrade network.one-way", 8, on_disk=1
     ),
     "a batch's results are used after a snapshot has replaced the state": _OVERTAKEN,
+    "a restarted node does not know that its machine's file is committed": _MAJORITY,
+    "a copy waits for the vote of the node that needs it": _MAJORITY,
     # What a state machine enqueues
     "a replay from bookmarks loses its commands": _CHANGES,
     "a rolled-back change keeps its commands": _CHANGES,
