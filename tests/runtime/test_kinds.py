@@ -20,11 +20,11 @@ from fencepost.runtime.config.settings import definitions_digest
 from ..project.documents import blocks
 from ..project.tree import ROOT
 from .config_helpers import GOOD, LEDGER, problems, read
+from .plugin_helpers import LETTERS, PAGES, SPOOL, install
+
+__all__ = ["install"]
 
 KINDS = built_in_kinds()
-PAGES = ROOT / "docs" / "resources"
-TUTORIAL = {block.file: block.text for block in blocks(PAGES / "add-a-resource.md", ROOT)}
-SPOOL, LETTERS = TUTORIAL["spool/fencepost_spool.py"], TUTORIAL["resources.toml"]
 
 
 def test_definitions_digests_equal_those_of_the_previous_version(tmp_path):
@@ -98,23 +98,6 @@ def test_only_the_kinds_in_use_are_imported(tmp_path):
     path = read(tmp_path, GOOD + LEDGER).source
     modules = subprocess.check_output([sys.executable, "-P", "-c", program, path], text=True).split()
     assert [kind for kind in KINDS if f"fencepost.resources.{kind}" in modules] == ["sqlite"]
-
-
-@pytest.fixture
-def install(tmp_path, monkeypatch):
-    """Yield a function that puts a plugin package on disk as an installer would, and returns its directory."""
-
-    def install(source, package="spool_one", kind="spool"):
-        info = tmp_path / package / f"{package}-1.0.dist-info"
-        info.mkdir(parents=True)
-        (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {package}\nVersion: 1.0\n")
-        (info / "entry_points.txt").write_text(f"[fencepost.resources]\n{kind} = {package}:Settings\n")
-        (info.parent / f"{package}.py").write_text(source)
-        monkeypatch.syspath_prepend(info.parent)
-        return info.parent
-
-    yield install
-    sys.modules.pop("spool_one", None)
 
 
 @pytest.mark.slow

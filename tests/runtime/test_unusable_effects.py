@@ -21,7 +21,7 @@ from ..servers.postgres import postgres, postgres_server
 from ..servers.redis import redis, redis_server
 from ..servers.s3 import s3, s3_server
 from ..waiting import eventually_async
-from .test_kinds import SPOOL, install
+from .plugin_helpers import SPOOL, install
 
 __all__ = [
     "http_api",
