@@ -13,7 +13,7 @@ from .databases import Postgres
 from .disasters import move_on_from
 from .incidents import burst
 from .losses import Loss
-from .rules import FAR_S, Order, Violation, Work
+from .rules import FAR_S, Exemption, Order, Violation, Work
 from .site import RECOVERY_S, Site
 
 LAG_S = 1.0
@@ -23,6 +23,8 @@ LEAD_OUT_S = 2.0
 """The customers order throughout the failover, and for this long afterwards. A slow machine can then catch up."""
 SPLIT_S = 1.0
 """How long the shop's views go on writing to an old primary that stays up."""
+UNNOTICED_S = 5.5
+"""How long the leader may go on reading an old primary that stays up: five seconds, and the time of a login."""
 OUTAGE = {"unavailable", "errors", "starting", "inactive", "unread-source", "blocked-lane", "turned-away", "stalled"}
 """The causes of findings that a database without an answer explains. They must end without the operator."""
 
@@ -138,6 +140,10 @@ def _promoted(site: Site, standby: Postgres, primary: str) -> Iterator[tuple[str
         database.pooler.reconnect()
     for pool in pools:
         (site.folder / f"reconnect-{pool}").touch()
+    if primary == "stays-up":
+        uncancelled = [order for order in list(orders.values()) if order.cancelled_at > moved_at]
+        due = [order for order in uncancelled if moved_at < (order.due or 0) < moved_at + UNNOTICED_S]
+        site.judge.exempt(Exemption.OLD_PRIMARY_READ, [Work("charge", order.ticket) for order in due])
 
     def read_loss() -> Loss:
         loss = Loss(standby.tables(), survived)

@@ -50,6 +50,7 @@ class Exemption(Enum):
     RESUBMITTED = "resubmitted"
     ENDED_AGAIN = "ended again"
     CANCELLATION_FORGOTTEN = "cancellation forgotten"
+    OLD_PRIMARY_READ = "old primary read"
     LOST_WITH_DATABASE = "lost with the database"
     REPORTED_BY_DRILL = "reported by a drill"
     CLOCK_AHEAD = "clock ahead"
@@ -210,7 +211,8 @@ def wrong_effects(evidence: Evidence) -> Iterator[str]:
         if work.ticket not in evidence.rows and not evidence.excuses(work, Exemption.LOST_WITH_DATABASE):
             yield f"{work} took effect, although its order was not committed"
         if work.effect == "charge" and not evidence.excuses(work, Exemption.CLOCK_AHEAD):
-            if order.cancelled_in_time() and not evidence.excuses(work, Exemption.CANCELLATION_FORGOTTEN):
+            is_missed = evidence.excuses(work, Exemption.CANCELLATION_FORGOTTEN, Exemption.OLD_PRIMARY_READ)
+            if order.cancelled_in_time() and not is_missed:
                 yield f"{work} took effect after a timely cancellation"
             if order.due and at < order.due - CLOCK_ERROR_S:
                 yield f"{work} took effect {order.due - at:.1f} s before its time"

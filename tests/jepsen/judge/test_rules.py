@@ -36,6 +36,7 @@ def shop(applied):
 
 
 MOVED = {Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED}
+MISSED = {Exemption.CANCELLATION_FORGOTTEN, Exemption.OLD_PRIMARY_READ}
 
 
 @pytest.mark.parametrize(
@@ -49,7 +50,7 @@ MOVED = {Exemption.REDRIVEN, Exemption.REDONE, Exemption.RESUBMITTED}
         ("charged-4 charged-1", "charged-4 overtook charged-1", MOVED),
         ("mail-3 mail-2", "mail-3 overtook mail-2", MOVED),
         ("book-2 book-4 book-1", "book-4 overtook book-1", MOVED),
-        ("charge-2", "after a timely cancellation", {Exemption.CANCELLATION_FORGOTTEN, Exemption.CLOCK_AHEAD}),
+        ("charge-2", "after a timely cancellation", {*MISSED, Exemption.CLOCK_AHEAD}),
         ("charge-3", "100.0 s before its time", {Exemption.CLOCK_AHEAD}),
         ("mail-5", "not committed", {Exemption.LOST_WITH_DATABASE}),
     ],
