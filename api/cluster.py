@@ -20,7 +20,7 @@ class Leader(Struct, omit_defaults=True):
 
 @change("cluster.transfer_leader", idempotent=False, while_halted=True)
 class TransferLeader(Timed[Leader]):
-    """Transfer leadership, by default to the most up-to-date voter."""
+    """Transfer leadership, by default to the fit voter with the highest priority, or else the most up-to-date one."""
 
     target: str = ""
 

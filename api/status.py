@@ -189,6 +189,13 @@ def resource_check(activation: str, last_error: str, *, required: bool, leads: b
     return Check(activation == "active" or not (required and leads), detail if required else f"{detail} (not required)")
 
 
+class Priority(Struct):
+    """A member's `node.priority`. The leader says in `waits_because` why a higher one than its own does not lead."""
+
+    priority: int
+    waits_because: str = ""
+
+
 class Status(QueryReply, kw_only=True):
     """One node's view of the cluster.
 
@@ -232,6 +239,8 @@ class Status(QueryReply, kw_only=True):
     learners: list[str]
     joint: bool
     transfer_to: str
+    priorities: dict[str, Priority] = field(default_factory=dict)
+    """The members that have a priority, as far as this node knows."""
     first_index: int
     snapshot_index: int
     snapshot_error: str = ""

@@ -81,6 +81,8 @@ from .machines import staging_of
 from .node_watch import NodeWatch
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
+from .priority.targets import Targets
+from .priority.watch import PriorityWatch
 from .sources.agreement.repairs import RepairCalls
 from .sources.agreement.store import CounterpartStore
 from .sources.coordinator import Source, SourceCoordinator
@@ -234,6 +236,18 @@ class WiredNode:
         )
         nodes = self._nodes = NodeWatch(loop, self.transport, self._own_facts, settings.stall_after_ns)
         loop.listen(NodeReport, nodes.heard)
+        self.priorities = PriorityWatch(
+            loop,
+            self.transport,
+            self.handover,
+            Targets(loop, self.effects, self.sources),
+            priority=ports.priority,
+            readiness=lambda: self.readiness({}),  # Only a leader's readiness depends on its resources.
+            own_facts=self._queries.own_facts,
+            reports=nodes.of_peers,
+            drain_s=settings.drain_timeout_ns / 1e9,
+        )
+        loop.observe(self.priorities)
         loop.observe(nodes)
         self.health = HealthMonitor(
             loop,
@@ -266,6 +280,7 @@ class WiredNode:
         facts.out_of_descriptors = self.directory.shortage.advice()
         facts.rivals = self.history.history.rivals()
         facts.rewrite = self.staging.host.rewrite if self.staging else None
+        self.priorities.add_to(facts)
         return facts
 
     def _gives_way(self, outvoted: Mismatch) -> bool:
@@ -349,6 +364,7 @@ class WiredNode:
             readiness=self.readiness,
             sources=lambda: self.sources.status(),
             findings=lambda: self.health.findings(),
+            priorities=lambda: self.priorities.status(),
             now_ns=effects.shown_time_ns,
             lacks_effect=effects.lacks_effect,
             waiting_reason=effects.waiting_reason,
@@ -362,7 +378,7 @@ class WiredNode:
             silent_s=lambda peer: self._nodes.silent_s(peer),
             happened=self.events.since,
         )
-        self.handover = TransferCalls(loop, effects, leader_address=address)
+        self.handover = TransferCalls(loop, effects, address, lambda: self.priorities.successor())
         reader = ports.runner("reading")
         self.export = BackupCalls(
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address

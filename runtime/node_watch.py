@@ -88,9 +88,12 @@ class NodeWatch(LoopObserver):
         # The member may have been up until just before the next look.
         return max(now - self._heard_at.get(peer, now) - LOOK_NS, 0) / SECOND
 
+    def of_peers(self) -> dict[str, NodeFacts]:
+        return self._reports.current()
+
     def reports(self) -> list[NodeFacts]:
         """This node's comes first."""
-        return [self._own_facts(), *self._reports.current().values()]
+        return [self._own_facts(), *self.of_peers().values()]
 
     def add_to(self, facts: Facts) -> None:
         raft, now = self._loop.raft, self._loop.now()

@@ -96,6 +96,7 @@ class NodeQueries:
     """Returns this node's local events that follow the given event number."""
     sources: Callable[[], dict[str, api.SourceStatus]]
     findings: Callable[[], list[Finding]]
+    priorities: Callable[[], dict[str, api.Priority]]
 
     def __post_init__(self) -> None:
         self._started_at = self.loop.now()
@@ -145,6 +146,7 @@ class NodeQueries:
             learners=list(raft.configuration.learners),
             joint=raft.configuration.is_joint,
             transfer_to="" if raft.transfer is None else raft.transfer.target,
+            priorities=self.priorities(),
             first_index=raft.log.first_index,
             snapshot_index=raft.stored_snapshot_index,
             snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from ...base.errors import FencepostError, TransferRefused
@@ -38,6 +39,7 @@ class Drain:
     """Lets the running effects finish before an operator's call ends this node's leadership."""
 
     effects: Draining
+    longest_s: float = DRAIN_S
     completed: bool | None = None
     """Whether they finished in time; None while they are awaited."""
     _begun: bool = False
@@ -51,7 +53,7 @@ class Drain:
                 then()
 
         self._begun = True
-        call.later(min(timeout_s / 2, DRAIN_S), lambda: go_on(False))
+        call.later(min(timeout_s / 2, self.longest_s), lambda: go_on(False))
         self.effects.begin_drain(lambda: go_on(True))
 
     def end(self) -> None:
@@ -61,18 +63,50 @@ class Drain:
 
 @dataclass
 class TransferCalls:
-    """Transfers leadership when an operator requests it, and before a planned stop."""
+    """Transfers leadership when an operator requests it, when the node has a reason to, and before a planned stop."""
 
     loop: RaftLoop
     effects: Draining
     leader_address: Callable[[str], str]
+    successor: Callable[[], str]
+    """The voter to try first for a transfer without a target; empty to leave the choice to the core."""
+    requested_term: int = 0
+    """The last term whose leader an operator's request to this node has brought in."""
 
     @serves(TransferLeader)
-    def transfer_leader(self, request: TransferLeader, reply: Reply[Leader]) -> None:
-        def transfer(call: PendingCall) -> None:
-            self.loop.transfer_leadership(request.target, call.contained_sink(_TransferSink(self, call)))
+    def serve_transfer(self, request: TransferLeader, reply: Reply[Leader]) -> None:
+        self.transfer_leader(request, self._noting_term(reply))
 
-        self._after_drain(request.limit_s, reply, transfer)
+    def transfer_leader(self, request: TransferLeader, reply: Reply[Leader]) -> None:
+        self._after_drain(Drain(self.effects), request.limit_s, reply, partial(self._transfer, request.target))
+
+    def offer(self, target: str, drain_s: float, is_wanted: Callable[[], bool], reply: Reply[Leader]) -> None:
+        """A transfer that can wait. It is given up if effects still run after ``drain_s``, or unless ``is_wanted``."""
+        drain = Drain(self.effects, drain_s)
+
+        def transfer(call: PendingCall) -> None:
+            if not drain.completed:
+                call.fail(TransferRefused(f"effects were still running after {drain_s:g} s"))
+            elif not is_wanted():
+                call.fail(TransferRefused(f"{target} was no longer the best choice once the effects had finished"))
+            else:
+                self._transfer(target, call)
+
+        # The transfer's own deadlines end the call earlier.
+        self._after_drain(drain, 2 * drain_s + 4 * self.loop.raft.options.election_timeout / 1e9, reply, transfer)
+
+    def _transfer(self, target: str, call: PendingCall) -> None:
+        preferred = "" if target else self.successor()
+        sink = _TransferSink(self, call, has_alternative=bool(preferred))
+        self.loop.transfer_leadership(target or preferred, call.contained_sink(sink))
+
+    def _noting_term(self, reply: Reply[Leader]) -> Reply[Leader]:
+        def note(body: Any, error: BaseException | None) -> None:
+            if body:
+                self.requested_term = body.term
+            reply(body, error)
+
+        return note
 
     @serves(StepDown)
     def step_down(self, request: StepDown, reply: Reply[Leader]) -> None:
@@ -87,11 +121,12 @@ class TransferCalls:
             self.loop.transfers.begun(sink, deadline_ns)
             self.loop.step_down("an operator asked for it")
 
-        self._after_drain(request.limit_s, reply, step_down)
+        self._after_drain(Drain(self.effects), request.limit_s, self._noting_term(reply), step_down)
 
-    def _after_drain(self, timeout_s: float, reply: Reply[Leader], act: Callable[[PendingCall], None]) -> None:
+    def _after_drain(
+        self, drain: Drain, timeout_s: float, reply: Reply[Leader], act: Callable[[PendingCall], None]
+    ) -> None:
         require_leader(self.loop, self.leader_address)
-        drain = Drain(self.effects)
 
         def finish(body: Any, error: BaseException | None) -> None:
             drain.end()
@@ -120,7 +155,7 @@ class TransferCalls:
                 leader.set_result(body.leader if body else "")
 
         call = PendingCall(self.loop, finish, timeout_s, lambda: timed_out)
-        self.loop.transfer_leadership("", _TransferSink(self, call))
+        self._transfer("", call)
         return await leader
 
 
@@ -131,12 +166,18 @@ class _TransferSink:
     calls: TransferCalls
     call: PendingCall
     may_be_reelected: bool = False
+    has_alternative: bool = False
+    """Whether the core may choose another voter if it refuses the target."""
 
     def done(self, leader: str, term: int) -> None:
         self.call.answer(Leader(leader, term))
 
     def refused(self, refusal: Refused) -> None:
-        self.call.fail(refused_as(refusal, self.calls.leader_address, "fencepost status"))
+        if self.has_alternative:
+            self.has_alternative = False
+            self.calls.loop.transfer_leadership("", self.call.contained_sink(self))
+        else:
+            self.call.fail(refused_as(refusal, self.calls.leader_address, "fencepost status"))
 
     def ended(self, reason: str) -> None:
         if self.may_be_reelected:

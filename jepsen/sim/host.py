@@ -46,6 +46,7 @@ class Host:
         """(time, reason) of every exit and failed start."""
         self.refused: BaseException | None = None
         """The error of the last start, if it failed."""
+        self.priority = 0
         self.syncs_hang = False
         self.sync_extra_ns = 0
         self.machine_extra_ns = 0

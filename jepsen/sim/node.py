@@ -99,6 +99,7 @@ class SimNode(WiredNode):
             while_loading=self._loading,
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             definitions=self._definitions,
+            priority=lambda: host.priority,
             machine=self.driver or self.registers,
             proposals=self.driver.applier if self.driver else getattr(model, "embedded", None),
             sources={SOURCE: Source("sqlite", partial(SimTable, table), table.waited_for, table.keep_ns)}

@@ -184,6 +184,13 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     rewrite: Rewrite | None = None
     rivals: dict[str, str] = {}
     """The nodes of a second cluster of this id that dial this node, each with the reason."""
+    priority: int = 0
+    unfit: str = ""
+    """Why a node that has a priority should not be given leadership now."""
+    reaches: Sequence[str] = ()
+    """The members to which a node that has a priority is connected in both directions."""
+    requested_term: int = 0
+    """The current term, if an operator's request to this node has brought in its leader."""
     # Nodes that differ in these do not talk to each other. So only a client that asks all nodes can compare them.
     cluster_id: str = ""
     incarnation: str = ""

@@ -61,7 +61,8 @@ KINDS: dict[str, tuple[str, str]] = {
         "`machine` (null, or version, supported, newest, held_back_by, needs_cluster_upgrade), "
         "`members` (voters, outgoing, learners, "
         "joint), `last_election`, `outbox` (null, or operations, forgotten, retention_ns, retention_count, "
-        "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`",
+        "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`, "
+        "`priorities` (by node: priority, waits_because)",
     ),
     "Definitions": ("`definitions`", "`toml`, `left_out`"),
     "DefinitionsCheck": ("`definitions --check`", "`file`, `ok`"),

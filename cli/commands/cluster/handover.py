@@ -26,8 +26,9 @@ _COLUMNS = (
 
 @subcommand(
     examples=("fencepost cluster transfer-leader", "fencepost cluster transfer-leader n2"),
-    help="Transfer leadership to NODE, or to the most up-to-date voter. Running effects get up to 3 s to finish; "
-    "then the target catches up and takes over. If it does not, the current leader continues.",
+    help="Transfer leadership to NODE, or else to the fit voter with the highest priority or the most up-to-date one. "
+    "Running effects get up to 3 s to finish; then the target catches up and takes over. If it does not, the "
+    "current leader continues. Priorities leave the new leader alone for five minutes.",
 )
 @click.argument("node", required=False, default="", shell_complete=voter_names)
 def transfer_leader(session: Session, node: str) -> None:

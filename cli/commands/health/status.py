@@ -86,6 +86,7 @@ def summarise(view: ClusterView) -> dict[str, Any]:
         "leader": leader_of(view),
         "nodes": [_row(each, findings) for each in view.nodes],
         "members": {**members, "joint": view.newest.joint if view.newest else False},
+        "priorities": newest.priorities if newest else {},
         "last_election": _last_election(nodes),
         "outbox": _outbox(nodes),
         "blocked_lanes": notes.blocked_lanes(newest.resources if newest else {}),
@@ -152,6 +153,7 @@ def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
     newest = best_informed(nodes)
     yield leader.evidence(view) if leader else "no leader"
     yield from notes.member_lines(view.newest)
+    yield from _priority_lines(newest)
     yield from notes.endpoint_lines(view)
     if last := _last_election(nodes):
         yield f"last election: {last.node} in term {last.token.term}: {notes.stages_text(last)}"
@@ -166,6 +168,12 @@ def _footer(view: ClusterView, render: Renderer) -> Iterator[str]:
     yield from notes.blocked_lane_lines(newest.resources)
     yield from notes.scheduled_lines(newest.resources, render)
     yield from notes.source_lines(newest.sources, render)
+
+
+def _priority_lines(status: Status) -> Iterator[str]:
+    if ranked := sorted(status.priorities.items(), key=lambda item: (-item[1].priority, item[0])):
+        yield f"priorities: {', '.join(f'{node} {each.priority}' for node, each in ranked)}"
+    yield from (f"  {node} does not lead yet: {each.waits_because}" for node, each in ranked if each.waits_because)
 
 
 def _last_election(nodes: Sequence[Status]) -> Election | None:

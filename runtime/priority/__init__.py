@@ -1,0 +1,1 @@
+"""Moves leadership to the fit voter with the highest ``node.priority``."""
