@@ -17,6 +17,7 @@ from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
 from ....raft.node.apply.verdicts import Abandoned, Scan
+from ....storage.shortage import shortage_behind
 from ..codec import Codec, decode_on_new_stack, decoder_of, dropped_fields, fields_of
 from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
@@ -319,6 +320,8 @@ class ProposalApplier(Generic[C, R]):
             _name_entry(error, f"in the migration to version {version}")
             raise
         except Exception as error:
+            if shortage_behind(error):
+                raise
             what = f"the migration to version {version} failed at entry {entry.index}"
             remedy = "correct the migration and start the node again"
             reason, is_clean = f"{what} ({_described(error)}); {remedy}", self.program.undoes and is_first
@@ -368,6 +371,8 @@ class ProposalApplier(Generic[C, R]):
             _name_entry(error, f"at entry {entry.index}")
             raise
         except Exception as error:
+            if shortage_behind(error):  # Even an import needs a file. Other nodes may well apply the entry.
+                raise
             if self.rejects and isinstance(error, ProposalRejected):
                 self.rejected += 1
                 return REJECTED, b"", rejection_text(error)
@@ -382,6 +387,8 @@ class ProposalApplier(Generic[C, R]):
             if type(data := self._results.encode(result)) is not bytes:
                 data = own_bytes(data)
         except Exception as error:  # The command is already applied and cannot be undone.
+            if shortage_behind(error):
+                raise
             _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {short_text(error)}"
         if (size := len(data) + len(names)) > RESULT_BYTES_MAX:

@@ -52,6 +52,8 @@ class Batch:
     digest: bytes | None = None
     failure: CannotApply | None = None
     """Why the next entry could not be applied."""
+    lost_to: Exception | None = None
+    """The error if a file could not be opened. That says nothing about any entry, so the batch is applied again."""
 
 
 def run_batch(

@@ -17,7 +17,8 @@ from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import KnownCommitted, StateWanted
 from ....raft.node.apply.staging import Condition, OnCaptured, Phase
 from ....raft.node.observers import LoopObserver
-from ..applying.applier import CannotApply, Orders
+from ....storage.shortage import LINGER_S, PAUSE_S
+from ..applying.applier import CannotApply, Orders, short_text
 from ..applying.batches import Batch, Job
 from .interface import MachineHost, Query, Referee, Site
 from .measures import MachineMeasures
@@ -53,6 +54,8 @@ class Staging(LoopObserver):
         self._installs = 0
         """Counts the snapshots that have replaced the state. Each makes the results of earlier jobs obsolete."""
         self._loading = self._lack = self._given_way = ""
+        self._starved = ""
+        """Why a batch was lost, while it waits for file descriptors."""
         self._is_tainted = False
         """Whether the state may hold a part of the entry that failed."""
         self._wanted = 0
@@ -65,6 +68,7 @@ class Staging(LoopObserver):
     ) -> None:
         """``opened`` completes once the machine is open, or the node has stopped."""
         self._loop, self._referee, self._to_outbox = site.loop, referee, to_outbox
+        self._shortage = site.directory.shortage
         self.opened: asyncio.Future[None] = site.loop.event_loop.create_future()
         self.measures.counted_index = site.loop.raft.log.last_index
         site.loop.observe(self)
@@ -85,7 +89,9 @@ class Staging(LoopObserver):
     def _show(self) -> None:
         """The one place that sets the condition, except that ``LagWatch`` moves it between ready and lagging."""
         loop, failure, wanted = self._loop, self.failure, 0
-        if self._loading:
+        if self._starved:
+            condition = Condition(Phase.STALLED, self._starved)
+        elif self._loading:
             condition = Condition(Phase.LOADING, self._loading)
         elif self._lack or self._given_way:
             waits = "this node waits for a copy from a leader that has it"
@@ -159,6 +165,9 @@ class Staging(LoopObserver):
     def _staged(self, installs: int, job: Job, began: int, batch: Batch) -> None:
         if installs != self._installs:
             return
+        if batch.lost_to is not None:
+            self._starve(batch.lost_to)
+            return
         count, is_replay = batch.last_index + 1 - job.entries[0].index, self.staged_index < self.reached_index
         if not self._in_call:
             self._measure(self._loop.now() - began, count)
@@ -172,6 +181,25 @@ class Staging(LoopObserver):
             self._replaced("")
         self._look_at_damage()
         self.wake()
+
+    def _starve(self, error: Exception) -> None:
+        """The state may hold a part of the batch. It is rebuilt once files can be opened, and is busy until then."""
+        loop, installs = self._loop, self._installs
+
+        def look() -> None:
+            if installs != self._installs or loop.stopped:
+                return
+            if self._shortage.lacks():
+                loop.event_loop.call_later(PAUSE_S, loop.guarded(look))
+            else:
+                self._starved = ""
+                self._rebuild()
+                self._show()
+
+        cause = self._shortage.reason() if self._shortage.note(error) else short_text(error)
+        self._starved = f"{self.applier.name} could not open a file: {cause}; the node tries again by itself"
+        self._show()
+        loop.event_loop.call_later(LINGER_S, loop.guarded(look))
 
     def before_turn_ends(self, now: int) -> None:
         self._look_at_damage()
@@ -269,7 +297,7 @@ class Staging(LoopObserver):
     def _install(self, snapshot: Snapshot | None, *, is_copy: bool) -> None:
         self._installs += 1
         self.staged_index = self.reached_index = self._loop.applier.last_applied
-        self.failure, self._is_tainted = None, False
+        self.failure, self._is_tainted, self._starved = None, False, ""
         for kept in (self._entries, self._results, self._enqueued, self._versions, self._digests):
             kept.clear()
         self._release_reads(0, is_right=False)

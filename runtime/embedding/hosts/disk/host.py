@@ -18,7 +18,8 @@ from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.copies import Copies
 from .....raft.node.runner import run_on
 from .....raft.node.snapshot_format import skip
-from .....storage.failures import is_full
+from .....storage.failures import is_full, out_of_descriptors
+from .....storage.shortage import is_exhausted
 from ...applying.batches import Batch, Job
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import Head, Position, read_head
@@ -66,7 +67,7 @@ class DiskHost:
         """Open the machine in the background."""
         loop, directory = site.loop, site.directory
         self._site, self._runner = site, site.make_runner("machine")
-        self.reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"))
+        self.reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"), directory.shortage)
         if self.applier.program.library:
             self._upkeep = Upkeep(self.state, loop, self._run)
             loop.observe(self._upkeep)
@@ -221,6 +222,8 @@ def _position_in(head: Head | None) -> Position:
 
 
 def _disk_failure(error: OSError, name: str) -> StorageError:
+    if is_exhausted(error):
+        return out_of_descriptors(error, f"using {name}")
     kind, remedy = (StorageFull, "free space on") if is_full(error) else (StorageError, "check")
     failure = kind(f"the disk of {name} failed: {error}", next_step=f"{remedy} that disk, then start the node again")
     failure.__cause__ = error

@@ -21,6 +21,7 @@ from .....base.logs import get_logger
 from .....base.values import encodable
 from .....raft.node.loop import RaftLoop
 from .....raft.node.runner import BlockingRunner
+from .....storage.shortage import Shortage
 from ..interface import Answer, Query, no_query
 from .state import Closing, DiskState
 
@@ -84,9 +85,12 @@ class _Group:
 
 
 class DiskReads:
-    def __init__(self, state: DiskState[Any, Any], loop: RaftLoop, make_runner: Callable[[], BlockingRunner]) -> None:
+    def __init__(
+        self, state: DiskState[Any, Any], loop: RaftLoop, make_runner: Callable[[], BlockingRunner], shortage: Shortage
+    ) -> None:
         self._state = state
         self._loop = loop
+        self._shortage = shortage
         self._make_runner = make_runner
         self._runners: list[BlockingRunner] = []
         self._idle: list[BlockingRunner] = []
@@ -148,13 +152,18 @@ class DiskReads:
             for query in group.begin_each():
                 try:
                     group.answers.append((None if query.answer.done() else query.function(view), index, None))
-                except BaseException as error:  # This fails only the read.
+                except BaseException as raised:  # This fails only the read.
+                    error = self._for_caller(raised)
                     # The caller may not tell an operator. But an interrupt can look like anything.
                     if isinstance(error, StorageError) and group.orphaned_at is None:
                         _LOG.error("query_storage_failed", error=error.message, next_step=error.next_step)
                     group.answers.append((None, index, error))
             with group.lock:
                 group.lent = None
+
+    def _for_caller(self, error: BaseException) -> BaseException:
+        """A read that has lacked a file descriptor is repeated until its timeout, as one without a leader is."""
+        return NotLeader(self._shortage.reason()) if self._shortage.note(error) else error
 
     def _watch(self, group: _Group, after_s: float) -> None:
         group.timer = self._loop.event_loop.call_later(after_s, self._loop.guarded(partial(self._relieve, group)))
@@ -195,7 +204,7 @@ class DiskReads:
             self._orphans.remove(group)
         self._idle.append(runner)
         if error is not None:
-            _fail(group.queries, NotLeader(self.unavailable) if isinstance(error, Closing) else error)
+            _fail(group.queries, NotLeader(self.unavailable) if isinstance(error, Closing) else self._for_caller(error))
         group.deliver()
         self._dispatch()
 

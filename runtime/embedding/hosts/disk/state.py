@@ -14,6 +14,7 @@ from .....base.logs import get_logger
 from .....outbox.state.codec import Enqueued
 from .....raft.core.entry import Entry
 from .....raft.node.apply.plain_log import PlainLog
+from .....storage.shortage import Doubts, patiently
 from ...applying.applier import WITHOUT_RESULT, Executed, ProposalApplier, has_effect, short_text
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
@@ -76,6 +77,7 @@ class DiskState(Generic[C, R]):
         """Why nothing may use the files until a copy has replaced them. Any thread may set it."""
         self._forget_bookmarks()
         self._compares = False
+        self._doubts = Doubts()
         self._batch, self._executed = Batch(0), dict[int, Executed]()
         self._last: Entry | None = None
         self._committing = threading.Lock()
@@ -88,7 +90,7 @@ class DiskState(Generic[C, R]):
         """Open the files and read their bookmarks. Raises :class:`StateMismatch`."""
         self._home, reached, newest, has_gap = home, snapshot_position.index, None, False
         with self._noticing_damage(), self.applier.naming("open"):
-            stored = self._machine.open()
+            stored = patiently(self._machine.open)
             self.is_open, self.damage = True, None
             for newest in map(decode_bookmark, stored):
                 if newest.position.index > reached:
@@ -153,7 +155,7 @@ class DiskState(Generic[C, R]):
         if self.stored.index >= self.position.index and not is_wrong:
             self._check_entry(self.position)
             if has_copy:  # The snapshot relies on that copy until the files are durable.
-                self._machine.sync()
+                patiently(self._machine.sync)
             return True
 
         def restore(chunks: Iterator[bytes]) -> None:
@@ -162,7 +164,7 @@ class DiskState(Generic[C, R]):
 
         try:
             if whole:
-                read(restore)
+                patiently(partial(read, restore))
             elif self.inbox is not None and has_copy:
                 self._replace_files(self.inbox.install)
             else:
@@ -225,8 +227,13 @@ class DiskState(Generic[C, R]):
     def apply_batch(self, job: Job) -> Batch:
         """Apply and commit a batch. If a failure may have left a part of a command, nothing is committed."""
         if self.damage is None:
-            with self._noticing_damage():
-                return self._apply_batch(job)
+            try:
+                with self._noticing_damage():
+                    return self._apply_batch(job)
+            except Exception as error:
+                if not self._doubts.excuse(error):
+                    raise
+                return Batch(job.entries[0].index - 1, lost_to=error)
         return Batch(job.entries[0].index - 1)
 
     def _apply_batch(self, job: Job) -> Batch:
@@ -244,7 +251,7 @@ class DiskState(Generic[C, R]):
         if reaches_point(job, batch):
             is_partial = self.stored != self.position or job.orders.is_copy
             batch.digest = (
-                self.applier.own_digest(_PARTIAL_DIGEST_VERSION) if is_partial else self.applier.state_digest()
+                self.applier.own_digest(_PARTIAL_DIGEST_VERSION) if is_partial else patiently(self.applier.state_digest)
             )
         return batch
 
@@ -299,6 +306,7 @@ class DiskState(Generic[C, R]):
                 self._machine.commit(position.index, bookmark, min(snapshot_index + 1, position.index))
                 self.stored = position
             self.bookmark_bytes += len(bookmark)
+            self._doubts = Doubts()
 
     # -- capturing and reading ----------------------------------------------------------------------
 
@@ -308,7 +316,7 @@ class DiskState(Generic[C, R]):
             return PlainLog().snapshot(), None, True  # Every feature level has this form of the initial state.
         with self._noticing_damage():
             if self.damage is None:
-                self._machine.sync()
+                patiently(self._machine.sync)
         if self.damage is not None:
             raise self._copy_failed(self.damage)
         copy = None

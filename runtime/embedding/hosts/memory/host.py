@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
-from .....base.errors import NotFound, SnapshotFailed
+from .....base.errors import ConfigurationError, NotFound, SnapshotFailed
 from .....raft.core.entry import Entry, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.budget import BUDGET_NS
+from .....storage.failures import out_of_descriptors
+from .....storage.shortage import shortage_behind
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.snapshot_head import Position
 from ..interface import Answer, Query, Site
@@ -80,10 +83,23 @@ class MemoryHost:
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
         applier, batch = self.applier, Batch(job.entries[-1].index)
         apply = applier.apply if applier.intercept is None else self._intercepted
-        run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES)
-        if reaches_point(job, batch):
-            batch.digest = applier.state_digest()
+        try:
+            run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES)
+            if reaches_point(job, batch):
+                batch.digest = applier.state_digest()
+        except Exception as error:
+            if (shortage := shortage_behind(error)) is None:
+                raise
+            if not self._can_rewind():
+                raise out_of_descriptors(shortage, f"{applier.name}.apply") from error
+            batch = Batch(job.entries[0].index - 1, lost_to=error)
         done(batch)
+
+    def _can_rewind(self) -> bool:
+        """A machine whose snapshot is empty may have stubs for these methods. It would then get its entries twice."""
+        with suppress(ConfigurationError):
+            return self.applier.program.abandons or self.snapshot_bytes > 0 or any(self._initial())
+        return False
 
     def _intercepted(self, entry: Entry) -> bytes:
         return (self.applier.intercept or self.applier.apply)(entry)
