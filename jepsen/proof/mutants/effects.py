@@ -112,7 +112,7 @@ MUTANTS = (
     _mutant(
         "a reloaded resource is replaced while its calls are running",
         Replacements.advance,
-        "(old and old.executing) or (session and (session.claiming or not session.dispatcher.idle))",
+        "(old and old.executing) or is_opening or (session and not session.dispatcher.idle)",
         "False",
     ),
     _mutant(
