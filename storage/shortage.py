@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 from errno import EMFILE, ENFILE
 from typing import Protocol, TypeVar
 
@@ -42,7 +43,8 @@ REMEDY = (
 _SQLITE_READONLY, _SQLITE_CANTOPEN = 8, 14
 """SQLite does not say why it cannot open a file. It tries once more for reading only, which may succeed."""
 _LOG = get_logger("fencepost.storage")
-_THREAD = threading.local()
+_SERVING: ContextVar[Shortage | None] = ContextVar("fencepost_shortage", default=None)
+"""Unlike a ``threading.local``, this stays one for each thread if gevent later turns threads into greenlets."""
 
 
 def is_exhausted(error: OSError) -> bool:
@@ -117,7 +119,7 @@ class Retry(Protocol):
 
 def patiently(call: Callable[[], T]) -> T:
     """On a node's worker thread, this is its :meth:`Shortage.retry`. Other threads try once."""
-    shortage: Shortage | None = getattr(_THREAD, "shortage", None)
+    shortage = _SERVING.get()
     return call() if shortage is None else shortage.retry(call)
 
 
@@ -188,7 +190,7 @@ class Shortage:
 
     def serve_this_thread(self) -> None:
         """From now on, :func:`patiently` waits on the calling thread."""
-        _THREAD.shortage = self
+        _SERVING.set(self)
 
     def note(self, error: BaseException) -> bool:
         """Report a shortage if one has caused ``error``, and return whether it has."""
