@@ -7,7 +7,8 @@ and serve writes and reads. Only then does the operator replace the others.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -37,6 +38,8 @@ graceful shutdowns (3 s).
 ALIVE_WITHIN_NS = 120 * SECOND
 LIMITS_FOR_NS = 20 * SECOND
 """How long backlog limits stay after healing. Commands in doubt and blocked lanes could fill a backlog for ever."""
+PRIORITIES_SPREAD_NS = 10 * SECOND
+"""The time for a changed priority to be reported, and for a transfer that has begun to end."""
 POLL_NS = 100 * MILLISECOND
 FRESH_KEY = "r-fresh"
 """A register that no other client uses."""
@@ -229,8 +232,21 @@ class Liveness:
 
     # -- stability ----------------------------------------------------------------------------------
 
+    @contextmanager
+    def without_priorities(self) -> Iterator[None]:
+        """For checks that follow one leader, which must not hand over meanwhile."""
+        priorities = {host: host.priority for host in self._world.hosts.values() if host.priority}
+        for host in priorities:
+            host.priority = 0
+        if priorities:
+            self._world.run_for(PRIORITIES_SPREAD_NS)
+            self._until(self._no_leader, LEADER_WITHIN_NS)
+        yield
+        for host, priority in priorities.items():
+            host.priority = priority
+
     def check_stability(self, duration_ns: int) -> None:
-        """Check that the leader does not change while there are no faults. Returns once the cluster is idle."""
+        """Check that the leader changes only for a higher priority while there are no faults. Returns when idle."""
         world = self._world
         leader = world.leader()
         assert leader is not None
@@ -240,6 +256,5 @@ class Liveness:
         self._stage.wake_sleepers()
         self._load.stop()
         self._until(self._why_not_recovered)
-        now = world.leader()
-        if now is not leader or leader.raft.current_term != term:
+        if world.has_lost(leader, term):
             raise world.violation(f"liveness: {leader.name} lost term {term} although nothing was wrong")

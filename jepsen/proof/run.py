@@ -121,12 +121,13 @@ class Run:
         if holders:
             stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
-        if where := plan.settings.get("lacking"):
-            stall(stage, str(where))
-        # Other faults seldom leave a leader in peace for long enough to judge these.
-        for kind in (SLOW_LOAD, "machine.slow", "resource.partly-broken"):
-            for fault in [fault for fault in plan.faults if fault.kind == kind][:1]:
-                KINDS[kind].inject(stage, fault.parameters)
+        with self.liveness.without_priorities():
+            if where := plan.settings.get("lacking"):
+                stall(stage, str(where))
+            # Other faults seldom leave a leader in peace for long enough to judge these.
+            for kind in (SLOW_LOAD, "machine.slow", "resource.partly-broken"):
+                for fault in [fault for fault in plan.faults if fault.kind == kind][:1]:
+                    KINDS[kind].inject(stage, fault.parameters)
         self.liveness.check_stability(plan.quiet_ns)
         final_scan(world)
         if stage.contenders.restore_after_ns:

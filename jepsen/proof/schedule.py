@@ -68,6 +68,8 @@ HOLDERS_EVERY = 16
 """Every sixteenth seed also runs client processes that hold scopes, and injects faults into those processes too."""
 ON_END_EVERY = 4
 """Every fourth seed uses follow-ups, if its cluster starts empty and at a feature level that supports them."""
+PRIORITIES_EVERY = 20
+"""Every twentieth seed gives its nodes priorities."""
 LACKING = {0: "resource", 50: "nodes"}
 """Who lacks an effect for a while after healing, by the last two digits of the seed."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
@@ -152,6 +154,7 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     settings["on_end_in_lane"] = int(settings["on_end"] and settings["level"] >= 5 and seed // ON_END_EVERY % 2 == 0)
+    settings.setdefault("priorities", int(focus is NO_FOCUS and seed % PRIORITIES_EVERY == 17))
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
     for needed in INITIAL_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():
@@ -167,10 +170,12 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     settings["source"] = int(any(fault.kind in ("clients.rows", *FORGETTING) for fault in faults))
     if hard_state or settings["level"] < STAMPS_LEVEL:
         settings["keep_rows"] = 0  # Lower feature levels keep no rows.
-    if holders:
-        # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire.
+    if holders or settings["priorities"]:
+        # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire,
+        # or for a node with a priority to be given leadership.
         faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
         settings["think_ms"] *= 3
+    if holders:
         random = stream(seed, "holder faults")
         more = _faults(random, random.sample(HOLDER_KINDS, 4), safety_ns, 4 * scale.pace_ns)
         faults = tuple(sorted(faults + more, key=lambda fault: fault.at_ns))

@@ -145,6 +145,7 @@ def world_of(plan: Plan) -> World:
         keep_rows=bool(settings.get("keep_rows", 0)),
         stall_after_ns=int(settings.get("stall_after_s", 0)) * SECOND or STALL_AFTER_NS,
         application=DiskModel if settings.get("on_disk") else Application,
+        priorities=bool(settings.get("priorities", 0)),
         votes=bool(settings.get("votes", 0)),
         level=int(settings.get("level", SUPPORTED_LEVEL)),
         on_end=on_end_of(settings),

@@ -72,6 +72,7 @@ class World:
         on_end: OnEndByEffect | None = None,
         application: Callable[[], Registers] = Registers,
         votes: bool = False,
+        priorities: bool = False,
         source: bool = False,
         keep_rows: bool = False,
         stall_after_ns: int = STALL_AFTER_NS,
@@ -82,6 +83,8 @@ class World:
         self.on_disk = application is DiskModel
         self.votes = votes
         """Whether the results of a machine on disk wait for votes."""
+        self.priorities = priorities
+        """Whether most machines get a random priority."""
         self.machine_version = 1
         """The version of the machine on disk in each process that starts from now on."""
         self.retention = retention
@@ -113,6 +116,8 @@ class World:
         """The token of the latest leader elected."""
         self.leaders: dict[int, str] = {}
         """The leader of each term."""
+        self._winners: dict[int, SimNode] = {}
+        """The process that has last won each term. After a recovery, terms may be used again."""
         self.resources = {
             spec.name: OutsideResource(
                 spec,
@@ -224,6 +229,7 @@ class World:
         for change in changes:
             if change.role is Role.LEADER:
                 self.leaders.setdefault(change.term, node.name)
+                self._winners[change.term] = node
                 token = FencingToken(node.directory.incarnation, change.term)
                 self.newest_token = max(self.newest_token, token)
             for hook in self.hooks.on_role:
@@ -464,6 +470,8 @@ class World:
         voters = self.first_members if name in self.first_members else ()
         chance = stream(self.seed, f"machine {name}")
         self.hosts[name] = Host(name, len(self.names), voters, self.agenda, chance, self.disk_settings)
+        if self.priorities:
+            self.hosts[name].priority = max(stream(self.seed, f"priority of {name}").randint(-25, 100), 0)
 
     def change_members(self, *changes: Change, at: str = "", transition: Transition = Transition.AUTO) -> Question:
         """Request a membership change at a node, by default the leader. Without ``changes``, ask to leave a joint
@@ -501,6 +509,14 @@ class World:
         """The running, unpaused leader with the highest term, even if it is cut off from its peers."""
         leaders = [node for node in self.up() if node.running and node.raft.role is Role.LEADER]
         return max(leaders, key=lambda node: node.raft.current_term, default=None)
+
+    def has_lost(self, leader: SimNode, term: int) -> bool:
+        """Whether ``leader`` has lost ``term``, other than by transfers to nodes of ever higher priority."""
+        while leader.raft.current_term > term and (winner := self._winners.get(term + 1)):
+            if winner.host.priority <= leader.host.priority:
+                break
+            leader, term = winner, term + 1
+        return self.leader() is not leader or leader.raft.current_term != term
 
     def elect(self, *, within_ns: int = 60 * SECOND) -> SimNode:
         """Run until a leader has claimed every resource."""

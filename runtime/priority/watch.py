@@ -162,8 +162,10 @@ class PriorityWatch(LoopObserver):
         if raft.transfer is not None:
             return f"leadership is being transferred to {raft.transfer.target}"
         lately = self._loop.now() - raft.options.election_timeout
-        if any(each.sending.snapshot and each.contact_at > lately for each in raft.progress.values()):
-            return "a member is being sent a snapshot, which a new leader would begin again"
+        for node, each in raft.progress.items():
+            is_loading = each.log_kept_until and each.match_index < raft.commit_index
+            if (each.sending.snapshot or is_loading) and each.contact_at > lately:
+                return f"{node} is catching up from a snapshot, which a new leader might have to send again"
         return ""
 
     def _favourite(self) -> str:

@@ -9,7 +9,7 @@ from fencepost.base.errors import ResourceUnavailable
 from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.sim.world import World as PlainWorld
 from fencepost.outbox.dispatch.policy import ActivationPolicy
-from fencepost.raft.core.messages import NodeReport, TimeoutNow
+from fencepost.raft.core.messages import InstallSnapshot, NodeReport, TimeoutNow
 from fencepost.runtime.priority.watch import REQUESTED_NS
 
 from ...world import OPTIONS, ResourceSpec, World
@@ -185,3 +185,19 @@ def test_reports_are_unchanged_without_priorities():
         reports = b"".join(each.facts for each in sent if type(each) is NodeReport)
         assert reports
         assert not any(field in reports for field in (b"priority", b"unfit", b"reaches", b"requested_term"))
+
+
+def test_the_leader_stays_while_a_member_is_sent_a_snapshot():
+    options = replace(SLOW_BEATS, snapshot_entries=4, retained_entries=0)
+    with World(options=options) as world:
+        leader, carry = world.lead("n1"), world.carry
+        world.crash("n3")
+        for number in range(8):
+            world.done(leader, f"op-{number}")
+        world.carry = lambda source, to, message: type(message) is InstallSnapshot or carry(source, to, message)
+        world.start("n3")
+        world.hosts["n2"].priority = 1
+        assert stays(world, 25)
+        assert "n3 is catching up from a snapshot" in waits_because(world, "n2")
+        world.carry = carry
+        takes_over(world, "n2", 15)
