@@ -306,7 +306,7 @@ def _check_commit(before: Summary, state: RaftState, event: Event) -> None:
         return
     if isinstance(event, KnownCommitted):
         if (commit_index, state.log.term_at(commit_index)) != (event.index, event.term):
-            raise AssertionError(f"committed {commit_index} by the word that {event.index} of term {event.term} is")
+            raise AssertionError(f"committed {commit_index}, but only {event.index}:{event.term} was executed")
         return
     if Role.LEADER in (before.role, state.role) and state.current_term == before.current_term:
         _check_counted(before, state)

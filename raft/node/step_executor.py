@@ -62,6 +62,8 @@ class StepExecutor:
             host, self._reader, applied=self._apply, take=lambda label, whole: self._keeper().take(label, whole)
         )
         self._held: deque[Send | ReadChunk] = deque()
+        self._withheld: deque[tuple[list[Entry], list[Any]]] = deque()
+        """Applied entries with their results, which the waiters do not get while the machine ``withholds`` them."""
         self.durable_sequence = 0
         self.postponed = 0
         """The index up to which applying is postponed, or 0.
@@ -131,7 +133,9 @@ class StepExecutor:
             self._host.transport.send(to, message)
 
     def release(self) -> None:
-        """Send the messages that were waiting for disk writes which are now durable."""
+        """Send the messages whose disk writes are now durable, and hand out the results that are now settled."""
+        if self._withheld:
+            self._hand_out()
         held = self._held
         while held and held[0].after <= self.durable_sequence:
             send = held.popleft()
@@ -165,6 +169,7 @@ class StepExecutor:
         self.has_news = True
         self._keeper().adopt(snapshot)
         self.backlog.restored()
+        self._withheld.clear()
         self.waiters.superseded(snapshot.last_index)
         for observer in self.observers:
             observer.restored(snapshot)
@@ -180,10 +185,16 @@ class StepExecutor:
             results += self._applier.apply(entries[len(results) : len(results) + size])
             size = min(2 * size, SLICE_ENTRIES)
         entries = entries[: len(results)]
-        self.waiters.applied(entries, results)
+        self._withheld.append((entries, results))
+        self._hand_out()
         for observer in self.observers:
             observer.applied(entries, results)
         self.reads.applied(entries[-1].index)
+
+    def _hand_out(self) -> None:
+        staging = self._applier.staging
+        while self._withheld and (staging is None or not staging.withholds()):
+            self.waiters.applied(*self._withheld.popleft())
 
     def notify(self, actions: Actions) -> None:
         self.has_news = True

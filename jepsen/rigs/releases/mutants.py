@@ -21,6 +21,8 @@ MUTANTS: dict[Mutant, int] = {
         Witness.cleared_index,
         "if self._unsettled else",
         "if False else",
+        None,
+        ((Witness.is_applied_alone, "return bool(", "return False and bool("),),
     ): 10,
     _mutant("one failing node abandons a command", decide, "failed and _is_majority(tally, failed)", "failed"): 42,
     _mutant(

@@ -68,5 +68,8 @@ class StagingMachine(Protocol):
     def cleared(self) -> list[Entry]:
         """The staged entries that the loop may apply now."""
 
+    def withholds(self) -> bool:
+        """Whether callers must wait for the results of the applied entries, because those could still change."""
+
     def capture(self, whole: bool, done: OnCaptured) -> None:
         """Make the state durable and capture it. Unless it must be ``whole``, the machine's files are left out."""

@@ -70,6 +70,9 @@ class Referee(Protocol):
     def cleared_index(self) -> int:
         """The last index that may be applied."""
 
+    def is_applied_alone(self) -> bool:
+        """Whether this node has applied entries that are not settled yet, in order to give a copy."""
+
     def survives(self, failure: CannotApply) -> bool:
         """Whether a verdict will take the node past this entry."""
 

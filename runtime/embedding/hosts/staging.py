@@ -203,6 +203,7 @@ class Staging(LoopObserver):
 
     def before_turn_ends(self, now: int) -> None:
         self._look_at_damage()
+        self._confirm_reads()
 
     def _look_at_damage(self) -> None:
         """Queries and copies meet damage on their own threads. What is staged by then may still be applied."""
@@ -236,6 +237,9 @@ class Staging(LoopObserver):
             del entries[: self._loop.applier.last_applied + 1 - entries[0].index]
         return entries[: max(self._referee.cleared_index() + 1 - entries[0].index, 0)] if entries else []
 
+    def withholds(self) -> bool:
+        return self._referee.is_applied_alone()
+
     def apply(self, entry: Entry) -> bytes:
         if self._enqueued and entry.index in self._enqueued:
             self._to_outbox(self._enqueued.pop(entry.index))
@@ -261,7 +265,7 @@ class Staging(LoopObserver):
     def confirm(self, index: int, installs: int) -> asyncio.Future[bool] | None:
         """Whether the state that a query has seen, up to ``index``, is the cluster's. None if it is known to be."""
         applier, is_same = self._loop.applier, installs == self._installs
-        if is_same and (index <= applier.last_applied or not self.applier.program.votes):
+        if is_same and ((index <= applier.last_applied and not self.withholds()) or not self.applier.program.votes):
             return None
         confirmed: asyncio.Future[bool] = self._loop.event_loop.create_future()
         if is_same and not applier.stalled and not self._loop.stopped:
@@ -271,8 +275,11 @@ class Staging(LoopObserver):
         return confirmed
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        if self._held:
-            self._release_reads(entries[-1].index, is_right=True)
+        self._confirm_reads()
+
+    def _confirm_reads(self) -> None:
+        if self._held and not self.withholds():
+            self._release_reads(self._loop.applier.last_applied, is_right=True)
 
     def _release_reads(self, applied_index: int, *, is_right: bool) -> None:
         for index, confirmed in self._held:

@@ -47,7 +47,7 @@ class Court:
         members = self.members = Members(loop, network, program.abilities())
         docket = self.docket = Docket(loop.raft, loop.applier.cluster.machine)
         repair = Repair(loop, site.directory, members, keeps_files=staging.keeps_files)
-        witness = self.witness = Witness(loop, staging, docket, repair, network.send, self._own_vote)
+        witness = self.witness = Witness(loop, staging, docket, repair, network.send, self._own_vote, self._ballots)
         self.judge: Judge = Judge(loop, docket, witness, members, network)
         self.gate = ProgramGate(loop, staging, docket, members, site.directory, network, levels)
         self.stalls = StallWatch(loop, staging, witness.survives, network, transfers, randomness)
@@ -67,6 +67,9 @@ class Court:
         loop, staging = self._site.loop, self._staging
         is_usual = staging.failure is None and not loop.applier.stalled
         self.judge.staged(loop.raft.node_id, staging.reached_index, is_usual=is_usual)
+
+    def _ballots(self) -> dict[str, Ballot]:
+        return self.judge.ballots()
 
     def stranded(self) -> Stranded | None:
         """None unless this leader waits for a copy of the state that no connected voter can give."""

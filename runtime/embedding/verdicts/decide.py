@@ -25,7 +25,7 @@ class Tally(NamedTuple):
     slow: Collection[str]
     """Those of them that have let the leader wait too long. Only an abandonment still waits for them."""
     absent: Collection[str]
-    """The voters that are not connected."""
+    """The voters that are not connected, or are receiving a copy."""
     same_build: bool
     compares: bool
     """False for the entries of a time when the replicas were split."""
@@ -62,10 +62,10 @@ def decide(tally: Tally) -> Settle | Abandoned | Split | Wait | None:
     if skipped := _skipped(tally):
         return skipped
     # A node applies only what is settled, needs no votes, or went into a copy that a majority needed.
-    # Of a copy and its source, only the source has the marks.
+    # A node that has just installed a copy has no marks, so of two that are equally far, the one with more is taken.
     furthest = max(ballots.values(), key=lambda each: (each.applied, -each.after))
     if furthest.applied > decided:
-        return Settle(_outcomes(tally, furthest, furthest.applied, firm=furthest.firm), at_once=True)
+        return Settle(_outcomes(tally, furthest, furthest.applied, firm=furthest.firm), at_once=furthest.firm)
     votes = {node: first for node, each in ballots.items() if (first := _first_vote(each, tally))}
     if not votes:
         return None

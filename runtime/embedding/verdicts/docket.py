@@ -23,7 +23,7 @@ class Docket:
         self.abandoned_at = 0
         """The index of the latest such record, whichever entry it is about."""
         self.scans: dict[int, Scan] = {}
-        """``KnownOutcomes`` fills this, as the machine comes near."""
+        """By log index. ``KnownOutcomes`` adds them, so that their number stays bounded while the machine hangs."""
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
         unconfirmed = self.unconfirmed()

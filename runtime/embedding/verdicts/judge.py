@@ -128,6 +128,8 @@ class Judge(LoopObserver):
             if not (node in absent or raft.waits_for_copy(node))
             and (ballots[node].able if node in ballots else members.has_machine(node))
         ]
+        # A copy that is on its way needs no verdict, so its follower may soon break a tie, as an absent voter may.
+        receiving = [node for node, each in raft.progress.items() if each.sending.snapshot]
         # A ballot from before the latest abandonment may count on that entry.
         entry, record = self._docket.last_abandonment
         for node, each in ballots.items() if entry > self._decided else ():
@@ -141,7 +143,7 @@ class Judge(LoopObserver):
             ballots=voted,
             awaited=awaited,
             slow=self._ignored,
-            absent=[node for node in voters if node in absent],
+            absent=[node for node in voters if node in absent or node in receiving],
             same_build=len(members.builds(voters)) == 1 and not any(each.inherits for each in voted.values()),
             # After an operator has chosen a state, votes on earlier entries can still arrive from the other states.
             compares=not self._docket.record.split and self._decided >= self._docket.record.split_index,

@@ -12,7 +12,7 @@ from functools import partial
 
 from ....raft.core.entry import Entry
 from ....raft.core.messages import Outcomes
-from ....raft.node.apply.backlog import CHUNK_BYTES, CHUNK_ENTRIES
+from ....raft.node.apply.backlog import CHUNK_BYTES
 from ....raft.node.apply.verdicts import Scan, Settled, Verdict
 from ....raft.node.loop import RaftLoop
 from ..applying.marks import ENQUEUES, unpack
@@ -20,6 +20,8 @@ from .docket import Docket, verdicts_in
 
 KEPT_MAX = 256
 """How many announcements and records are kept. It is fewer if the log keeps fewer entries in memory."""
+READ_FACTOR = 8
+"""One read of the log takes this many entries for each record that can be kept."""
 
 
 class KnownOutcomes:
@@ -37,7 +39,10 @@ class KnownOutcomes:
         self.through = docket.record.settled
         """The last entry whose outcome has been taken in."""
         self._unread_from = 0
-        """The log index of the first record for which there was no room, or 0. It is above ``through``."""
+        """The log index of the first record for which there was no room, or 0.
+
+        It is above ``through``, so every scan among the entries that may be staged has been read.
+        """
         self._is_reading = False
 
     # -- taking in ----------------------------------------------------------------------------------
@@ -88,6 +93,7 @@ class KnownOutcomes:
 
     def drop_first(self) -> None:
         self._kept.popleft()
+        self._refill()
 
     def _at(self, place: int) -> Outcomes:
         if isinstance(each := self._kept[place], Settled):
@@ -106,19 +112,19 @@ class KnownOutcomes:
     # -- reading the log again ----------------------------------------------------------------------
 
     def limit(self, index: int) -> int:
-        """Lower ``index``, so that no entry is staged before its record is read again, and have the next ones read."""
-        if not self._unread_from:
-            return index
-        if len(self._kept) <= self._kept_max // 2 and not self._is_reading:
+        """Lower ``index``, so that no entry is staged before its record is read again."""
+        return min(index, self.through) if self._unread_from else index
+
+    def _refill(self) -> None:
+        if self._unread_from and len(self._kept) <= self._kept_max // 2 and not self._is_reading:
             self._is_reading = True
             self._loop.soon(self._read_again)
-        return min(index, self.through)
 
     def _read_again(self) -> None:
         loop, log = self._loop, self._loop.raft.log
-        # A record is about the entries before it. So one that is applied, and may be compacted, is of no use.
+        # A record is about earlier entries. So the part of the log that is applied need not be read again.
         first = max(self._unread_from, loop.applier.last_applied + 1)
-        last = min(self._docket.read_index, first + CHUNK_ENTRIES - 1)
+        last = min(self._docket.read_index, first + READ_FACTOR * self._kept_max - 1)
         if first >= log.window_start:
             self._was_read(log.slice(first, last))
         else:
@@ -135,9 +141,12 @@ class KnownOutcomes:
         self._unread_from = 0
         for entry, verdict in verdicts_in(entries):
             self.read(entry.index, verdict)
+            if self._unread_from:
+                break
         if not self._unread_from and first + len(entries) <= self._docket.read_index:
             self._unread_from = first + len(entries)
         self._has_learned()
+        self._refill()
 
 
 def unpacked(record: Settled) -> Outcomes:

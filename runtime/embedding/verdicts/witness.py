@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from ....base.logs import get_logger
 from ....raft.core.entry import Entry, Snapshot
@@ -34,10 +34,11 @@ class Witness(LoopObserver):
         repair: Repair,
         send: Callable[[str, Message], None],
         judge: Callable[[], None],
+        ballots: Callable[[], Mapping[str, Ballot]],
     ) -> None:
-        """``judge`` is called in place of sending a ballot, if this node leads."""
+        """If this node leads, ``judge`` is called in place of sending a ballot, and ``ballots`` are the members'."""
         self._loop, self._staging, self._docket, self._repair = loop, staging, docket, repair
-        self._send, self._judge = send, judge
+        self._send, self._judge, self._ballots = send, judge, ballots
         self._program = staging.applier.program
         self._features = frozenset(self._program.features.known)
         self._premature = repair.premature(staging.applier.skip_entries)
@@ -104,13 +105,17 @@ class Witness(LoopObserver):
         if self._repair.standing.differs_at:
             return 0
         if self._unsettled and self._loop.raft.commit_needs_copy and not self._is_contradicted():
-            # No vote or record can come before the copy, and the copy needs these entries applied. The follower will
-            # then have this node's outcomes. They stay unsettled, so a later verdict is still compared with them.
+            # No vote or record can come before the copy, and the copy needs these entries applied. They stay unsettled,
+            # so their results are withheld, and the later verdict is compared with them.
             return self._staging.reached_index
         return self._unsettled[0][0] - 1 if self._unsettled else self._staging.reached_index
 
     def _is_contradicted(self) -> bool:
-        """Whether this leader's log has a verdict against its own outcomes, which it has not been able to commit."""
+        """Whether an earlier leader has settled or abandoned an entry against this leader's own outcome."""
+        applied = self._loop.applier.last_applied
+        for ballot in self._ballots().values():
+            if not all(self._agrees(at, own, ballot) for at, own in self._unsettled if applied < at <= ballot.applied):
+                return True
         for _, verdict in self._docket.unconfirmed():
             if isinstance(verdict, Abandoned) and self._has_applied(verdict.index):
                 return True
@@ -207,7 +212,7 @@ class Witness(LoopObserver):
         self._check()
         self._staging.wake()
 
-    def _agrees(self, index: int, own: int, known: Outcomes) -> bool:
+    def _agrees(self, index: int, own: int, known: Outcomes | Ballot) -> bool:
         if index <= self._docket.record.split_index:
             return True
         return agree(own, known.marks.get(index, 0), same_build=known.build == self._program.build)
@@ -296,7 +301,7 @@ class Witness(LoopObserver):
             staged=applier.last_applied if is_wrong else staging.reached_index,
             marks=marks,
             read_index=self._docket.read_index,
-            firm=self._weak_through <= after and not self._is_applied_alone(),
+            firm=self._weak_through <= after and not self.is_applied_alone(),
             votes=bool(self._unsettled) or bool(admitted and admitted.votes),
             able=not applier.stalled,
             build=self._program.build,
@@ -314,7 +319,7 @@ class Witness(LoopObserver):
             is_edited=self._is_edited(),
         )
 
-    def _is_applied_alone(self) -> bool:
+    def is_applied_alone(self) -> bool:
         return bool(self._unsettled) and self._unsettled[0][0] <= self._loop.applier.last_applied
 
     def is_firm_since(self, index: int) -> bool:

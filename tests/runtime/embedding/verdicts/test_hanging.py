@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -69,3 +70,26 @@ async def test_outcomes_that_were_read_again_are_compared(window, caplog):
         assert f"the outcome of entry {last_index - 2} is not" in caplog.text
         await fleet.copied("n3")
         assert await fleet.stocks() == {"coffee": 2, "tea": WRITES}
+
+
+@simulated
+async def test_records_are_read_again_while_a_due_snapshot_holds_up_staging():
+    """n3 has staged everything before the slow others, and then gets more records at once than it keeps."""
+    async with Stores(corrected, corrected, corrected) as fleet:
+        await fleet.transfer_leadership("n1")
+        node = fleet.nodes["n1"]
+        await node.propose("tea")
+        await pass_time(3)
+        for name in ("n1", "n2"):
+            fleet.nodes[name]._started.server.staging.host.batch_ns = 0  # Each batch has one entry.
+            fleet.delay(name, 0.12)
+        calls = asyncio.gather(*(node.propose("tea") for _ in range(2 * KEPT_MAX + 2)))
+        await pass_time(0.05)
+        taking = asyncio.ensure_future(fleet.nodes["n3"].snapshot())
+        await pass_time(0.01)
+        fleet.partition(["n1", "n2"], ["n3"])
+        await calls
+        await pass_time(1)
+        fleet.heal()
+        await taking
+        assert await fleet.stocks() == {"tea": 2 * KEPT_MAX + 3}

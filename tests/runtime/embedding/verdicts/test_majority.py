@@ -116,6 +116,82 @@ async def test_a_leader_shows_no_result_alone_while_a_voter_with_the_log_can_sti
         await proposing
 
 
+def hold_chunks(fleet, name):
+    """The node's copies stay on their way. Returns the requests for chunks, and a function that sends them."""
+    keeper, held = fleet.nodes[name]._started.server.snapshots, []
+    keeper.read = held.append
+
+    def go_on():
+        del keeper.read
+        keeper.read(held[-1])
+
+    return held, go_on
+
+
+@pytest.mark.parametrize("leader_is_lost", [True, False])
+@simulated
+async def test_what_the_leader_has_applied_for_a_copy_is_shown_only_once_it_is_recorded(leader_is_lost):
+    async with Stores(doubling, corrected, corrected, **SHORT_LOG) as fleet:
+        node = await leave_n3_behind(fleet)
+        held, go_on = hold_chunks(fleet, "n1")
+        fleet.delay("n2", 100)
+        proposing = asyncio.ensure_future(node.propose("x", id="x", timeout_s=60))
+        await pass_time(0.01)
+        await crash(fleet, "n2")
+        await fleet.start("n3")
+        await eventually_async(lambda: held)
+        reading = asyncio.ensure_future(node.read(support.stock, timeout_s=60))
+        await pass_time(3)
+        assert (proposing.done(), reading.done()) == (False, False)
+
+        if leader_is_lost:
+            await crash(fleet, "n1")
+            await asyncio.gather(proposing, reading, return_exceptions=True)
+            await fleet.start("n2")
+            assert (await fleet.nodes["n3"].propose("x", id="x")).result == 1
+        else:
+            go_on()
+            assert ((await proposing).result, await reading) == (2, {"tea": 1, "x": 2})
+
+
+@simulated
+async def test_a_voter_whose_copy_is_on_its_way_breaks_a_tie():
+    async with Stores(corrected, corrected, corrected, **SHORT_LOG) as fleet:
+        await leave_n3_behind(fleet)
+        held, go_on = hold_chunks(fleet, "n1")
+        await fleet.start("n3")
+        await eventually_async(lambda: held)
+        fleet.alter("n1", "UPDATE stock SET count = 7")
+        proposing = asyncio.ensure_future(fleet.nodes["n2"].propose("tea", id="a"))
+        await pass_time(0.2)
+        go_on()
+        assert (await proposing).result == 2
+        await fleet.copied("n1")
+        assert await fleet.findings() == {}
+
+
+@simulated
+async def test_a_damaged_leader_gives_no_copy_against_a_voter_that_has_applied_the_entry():
+    async with Stores(*[corrected] * 5, **SHORT_LOG) as fleet:
+        await leave_n3_behind(fleet)
+        await fleet.transfer_leadership("n4")
+        await pass_time(5)
+        fleet.alter("n1", "UPDATE stock SET count = 7")
+        fleet.delay("n1", 100)
+        fleet.nodes["n4"]._started.server.court.judge._spare_all_but(fleet.names)
+        assert (await fleet.nodes["n4"].propose("tea", id="x")).result == 2
+        await pass_time(0.005)
+        await crash(fleet, "n4", "n5", "n1")
+        raft_of(fleet, "n2").excluded = True  # It does not campaign.
+        await fleet.start("n1", "n3")
+        await eventually_async(lambda: fleet.nodes["n1"].status.role == "leader")
+        raft_of(fleet, "n2").excluded = False
+
+        await fleet.copied("n1")
+        assert [(await each.propose("tea", id="x")).result for each in fleet.nodes.values()] == [2, 2, 2]
+        assert await fleet.findings() == {}
+
+
 async def n3_waits_for_ever(fleet):
     """n3 has the whole log but no state. No copy comes."""
     await fleet.transfer_leadership("n1")
