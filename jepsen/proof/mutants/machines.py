@@ -28,7 +28,12 @@ MUTANTS = (
     _mutant(
         "the log is kept for a slow member without limit", snapshot._keep_for_followers, "state.log_growth <", "0 <"
     ),
-    _mutant("a machine is not synced before the log is compacted", DiskState.capture, "self._machine.sync()", "pass"),
+    _mutant(
+        "a machine is not synced before the log is compacted",
+        DiskState.capture,
+        "patiently(self._machine.sync)",
+        "pass",
+    ),
     _mutant(
         "a replay applies commands again",
         DiskState.open,
