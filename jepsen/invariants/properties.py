@@ -28,6 +28,7 @@ from ...raft.core.messages import (
 )
 from ..sim.memory_resource import MemoryStore
 from ..sim.observer import Observer
+from ..sim.on_disk.store import Stored, newest_content
 from ..sim.resource import OutsideResource, ResourceCall
 from ..sim.table import Database
 from ..sim.users.jobs import Invocation, Job, Reply
@@ -200,7 +201,10 @@ class Properties(Observer):
         run.
         """
         raft, ledger, image = seen.raft, self.ledger, seen.asked
-        if raft.commit_index <= ledger.last_index:
+        # A machine on disk has executed only committed entries, and can be ahead of the stored commit index.
+        executed = max(Stored(newest_content(seen.node.host.disk)).bookmarks, default=0)
+        committed = max(raft.commit_index, executed if executed <= raft.log.last_index else 0)
+        if committed <= ledger.last_index:
             return
         if image.previous_index > ledger.last_index:
             # This node has compacted entries that the checker never saw. Make the checker's record of the committed log
@@ -209,7 +213,7 @@ class Properties(Observer):
             self.reference.begin_at(seen.applied, seen.node.applier)
         elif seen.applied > self.reference.start_index and seen.applied > ledger.base and not self.reference.applied:
             self.reference.begin_at(seen.applied, seen.node.applier)
-        entries = image.slice(ledger.last_index + 1, raft.commit_index)
+        entries = image.slice(ledger.last_index + 1, committed)
         if entries:
             ledger.extend(entries, entries[-1].term)
         ledger.adopted_to = ledger.last_index
