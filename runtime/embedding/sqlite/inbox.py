@@ -38,11 +38,11 @@ class FileInbox:
         self._is_closed = False
 
     def space(self) -> StateSpace:
-        size, has_temporary_files = 0, False
+        size = 0
         with suppress(FileNotFoundError):
-            found = self._database.stat()
-            size, has_temporary_files = found.st_size, found.st_dev == TEMPORARY.device
-        return StateSpace(size, _DISK.free_bytes(self._database.parent), size if has_temporary_files else 0)
+            size = _DISK.size(self._database)
+        temporary_bytes = size if TEMPORARY.is_beside(self._database) else 0
+        return StateSpace(size, _DISK.free_bytes(self._database.parent), temporary_bytes)
 
     def begin(self) -> None:
         with self._lock, storage_errors("creating", self._arriving):

@@ -28,8 +28,8 @@ class _Directory:
         self._wishes: dict[object, str] = {}
         """The directory that each open database needs, oldest first."""
         self._chosen = ""
-        self.device: int | None = None
-        """The volume that gets the temporary files, as of the last call. Any thread may read it."""
+        self.current = ""
+        """The directory that is set for the process, as of the last call; empty for SQLite's own choice."""
 
     def claim(self, holder: object, folder: Path, size_bytes: int = 0) -> None:
         """Repeat this as the database in ``folder`` grows. Once the files have moved, they stay until the release."""
@@ -43,14 +43,20 @@ class _Directory:
             if self._wishes.pop(holder, ""):
                 self._choose()
 
+    def is_beside(self, database: Path) -> bool:
+        """Whether the temporary files have had to move into this database's folder. Any thread may ask."""
+        with suppress(OSError):
+            return bool(self.current) and os.path.samefile(self.current, database.parent)
+        return False
+
     def _choose(self) -> None:
         wish = next(iter(self._wishes.values()), "")
-        with closing(sqlite3.connect(":memory:")) as db, suppress(sqlite3.OperationalError, UnicodeError, OSError):
+        with closing(sqlite3.connect(":memory:")) as db, suppress(sqlite3.OperationalError, UnicodeError):
             [(current,)] = db.execute("PRAGMA temp_store_directory").fetchall() or [("",)]
             if current != wish and current in ("", self._chosen):  # A directory that the application has chosen stays.
                 db.execute("PRAGMA temp_store_directory = '" + wish.replace("'", "''") + "'")
                 current = self._chosen = wish
-            self.device = os.stat(current or _usual()).st_dev
+            self.current = current
 
 
 def _wish(folder: Path, size_bytes: int) -> str:

@@ -90,11 +90,11 @@ def test_usual_directory_on_another_volume_is_kept_and_not_counted(tmp_path, oth
 
 
 @pytest.mark.parametrize("has_usual", [False, True])
-def test_files_on_the_volume_of_the_database_are_counted(tmp_path, monkeypatch, has_usual):
+def test_files_are_counted_only_if_they_have_moved_beside_the_database(tmp_path, monkeypatch, has_usual):
     monkeypatch.setattr(temporary, "_USUAL", (os.fspath(tmp_path.parent),) * has_usual)
     with opened(tmp_path / "a.db") as machine:
         assert setting() == ("" if has_usual else str(tmp_path))
-        assert counted_bytes(machine) == (tmp_path / "a.db").stat().st_size > 0
+        assert counted_bytes(machine) == (0 if has_usual else (tmp_path / "a.db").stat().st_size)
 
 
 def test_files_move_once_the_database_has_outgrown_the_usual_directory(tmp_path, other_volume, monkeypatch):
