@@ -81,6 +81,7 @@ from .machines import staging_of
 from .node_watch import NodeWatch
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .ports import Ports, Settings
+from .priority.relief import Relief
 from .priority.targets import Targets
 from .priority.watch import PriorityWatch
 from .sources.agreement.repairs import RepairCalls
@@ -248,6 +249,7 @@ class WiredNode:
             drain_s=settings.drain_timeout_ns / 1e9,
         )
         loop.observe(self.priorities)
+        loop.observe(Relief(loop, self.effects, self.handover, nodes.reports))
         loop.observe(nodes)
         self.health = HealthMonitor(
             loop,

@@ -123,8 +123,6 @@ class Findings:
     warnings: list[str] = field(default_factory=list)
     unusable: dict[str, list[str]] = field(default_factory=dict)
     """By resource, the warnings that prevent the resource, or one of its effects, from working in this process."""
-    partly_usable: set[str] = field(default_factory=set)
-    """The resources that have an effect which none of those warnings concerns."""
 
     @property
     def errors(self) -> list[str]:
@@ -143,10 +141,7 @@ def examine(configuration: NodeConfiguration) -> Findings:
     importlib.invalidate_caches()  # A module may have been installed since the last import.
     found = Findings()
     for name, settings in configuration.resources.items():
-        findings = _findings(name, settings)
-        if _leave_an_effect(findings, settings):
-            found.partly_usable.add(name)
-        for finding in findings:
+        for finding in _findings(name, settings):
             line = f"resources.{name}{finding.key and '.'}{finding.key}: {finding.text}"
             (found.warnings if finding.warning else found.problems).append(line)
             if finding.warning and finding.unusable:
@@ -154,13 +149,6 @@ def examine(configuration: NodeConfiguration) -> Findings:
     for source in configuration.sources.values():
         found.warnings += source.warnings(os.environ)
     return found
-
-
-def _leave_an_effect(findings: list[Finding], settings: ResourceSettings) -> bool:
-    keys = [f"{each.key}." for each in findings if each.warning and each.unusable]
-    own = [f"effects.{name}." for name in settings.effects]
-    concern_only_effects = all(key.startswith(tuple(own)) for key in keys)
-    return concern_only_effects and any(not any(key.startswith(each) for key in keys) for each in own)
 
 
 def _findings(name: str, settings: ResourceSettings) -> list[Finding]:

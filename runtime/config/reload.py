@@ -98,10 +98,15 @@ class Reloader:
         return ConfigurationStatus(problems, self._needs_restart, self._error)
 
     def readiness(self) -> dict[str, Check]:
-        """Report the node as not ready if it could execute nothing at a required resource, even while it follows."""
-        resources, found = self._node.configuration.resources, self._findings
-        names = [name for name in found.unusable if resources[name].required and name not in found.partly_usable]
-        lines = [line for name in names for line in found.unusable[name]]
+        """Report the node as not ready if its process cannot use all of a required resource, even while it follows.
+
+        The node goes on with the other effects, but a rolling release stops before it reaches the next node.
+        """
+        resources, unusable = self._node.configuration.resources, self._findings.unusable
+        lines = [line for name, lines in unusable.items() if resources[name].required for line in lines]
+        for name, managed in self._node.effects.managed.items():
+            left_out = managed.definition.left_out if managed.definition.activation.required else {}
+            lines += [f"resources.{name}.effects.{effect}: {why}" for effect, why in left_out.items()]
         return {"definitions": Check(False, "; ".join(lines))} if lines else {}
 
     # -- reload -----------------------------------------------------------------------------------

@@ -1,1 +1,1 @@
-"""Moves leadership to the fit voter with the highest ``node.priority``."""
+"""Moves leadership to a better voter: one with a higher ``node.priority``, or one that can use every effect."""

@@ -6,7 +6,7 @@ from functools import partial
 
 from ...base.logs import get_logger
 from ...base.units import SECOND
-from ...outbox.capabilities import capabilities
+from ...outbox.capabilities import capabilities, open_resource
 from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from ...outbox.dispatch.coordinator import EffectsCoordinator
@@ -68,7 +68,7 @@ class Targets:
     async def _ask_resource(self, name: str, resource: Resource) -> None:
         await self._effects.permits.admit(name, resource)
         async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r}"):
-            await resource.open()
+            await open_resource(resource)
             await capabilities(resource)._reach()
             await resource.fence()
 

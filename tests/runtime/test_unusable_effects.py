@@ -42,6 +42,8 @@ SCHEMA = 'schema = "CREATE TABLE IF NOT EXISTS entries (account text, cents int)
 INSERT = 'sql = "INSERT INTO entries VALUES (:account, :cents)"'
 HANDLERS = "def run(context, payload): return 1\n"
 
+FOUND_BY_TARGET = ("syntax error", "does not exist", "needs 2 arguments", "does not include the subject")
+
 # For each kind: a working effect, and unusable ones with what is said about each.
 EFFECTS = {
     "postgres": (
@@ -155,7 +157,8 @@ def test_a_node_starts_with_an_unusable_effect_whose_commands_run_after_a_reload
                 "ok",
                 ["credit", "refund"],
             )
-            assert all(check.ok for check in status.readiness.values())
+            failing = [name for name, check in status.readiness.items() if not check.ok]
+            assert failing == ([] if says in FOUND_BY_TARGET else ["definitions"])
             await client.ask(GetEffectFields("ledger", "refund"))
             for dry_run in (True, False):
                 (warning,) = (await client.reload(configuration.node.client, dry_run=dry_run)).warnings
