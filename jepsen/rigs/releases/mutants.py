@@ -23,12 +23,12 @@ MUTANTS: dict[Mutant, int] = {
         "if False else",
         None,
         ((Witness.is_applied_alone, "return bool(", "return False and bool("),),
-    ): 10,
+    ): 8,
     _mutant("one failing node abandons a command", decide, "failed and _is_majority(tally, failed)", "failed"): 42,
     _mutant(
         "a field is admitted before every member has it", ProgramGate.admits, "if self._lacking[2] and", "if False and"
     ): 68,
-    _mutant("rows that no command touches are not compared", Scans._begin_if_due, "if is_due or", "if False and"): 24,
+    _mutant("rows that no command touches are not compared", Scans._begin_if_due, "if is_due or", "if False and"): 22,
     _mutant("half of an abandoned command stays in memory", Staging._take, "not failure.is_clean", "False"): 9,
 }
 
