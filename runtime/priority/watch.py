@@ -203,4 +203,4 @@ class PriorityWatch(LoopObserver):
 
 
 def _seconds(duration_ns: int) -> str:
-    return format_duration(duration_ns // SECOND * SECOND)
+    return format_duration(duration_ns // SECOND * SECOND) if duration_ns >= SECOND else "0s"
