@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 
 from ..api.members import Membership
 from ..api.method import to_wire
+from ..api.proposals.envelope import Delivery, decode_envelope, decode_version
 from ..api.status import retention_text
 from ..base.errors import UnknownEntry
 from ..base.token import token_json
@@ -46,7 +47,6 @@ from ..raft.core.configuration import decode_configuration
 from ..raft.core.entry import Entry, EntryKind
 from ..raft.node.apply.cluster import decode_change
 from ..raft.node.apply.verdicts import Admitted, Scan, Settled
-from ..runtime.embedding.applying.envelope import Delivery, decode_envelope, decode_version
 from ..runtime.embedding.applying.marks import unpack
 from .output import token_text
 

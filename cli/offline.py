@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ..api.members import Membership
 from ..api.method import to_wire
+from ..api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope
 from ..base.errors import NotFound, SnapshotFailed, UnknownEntry
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
@@ -18,7 +19,6 @@ from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.snapshot_format import decode_snapshot, skip
-from ..runtime.embedding.applying.envelope import SNAPSHOT_MAGIC, decode_envelope
 from ..runtime.embedding.applying.snapshot_head import decode_head
 from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory

@@ -13,12 +13,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
+from ...api.proposals.codec import Codec
+from ...api.proposals.envelope import Retention
 from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransferRefused
 from ...runtime.application.outbox import Outbox
 from ...runtime.config.cluster_files import client_address, node_tables
 from ...runtime.config.extensions import Platform
-from ...runtime.embedding.applying.envelope import Retention
-from ...runtime.embedding.codec import Codec
 from ...runtime.embedding.node import DEFAULT_RETENTION, Node
 from ...runtime.embedding.protocols import AnyMachine
 from ...runtime.embedding.settings import NodeSettings

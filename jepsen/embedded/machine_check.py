@@ -12,11 +12,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, overload
 
+from ...api.proposals.codec import Codec, checked
+from ...api.proposals.envelope import Envelope, encode_envelope, encode_version
 from ...base.errors import ConfigurationError
-from ...runtime.embedding.applying.envelope import Envelope, encode_envelope, encode_version
 from ...runtime.embedding.applying.program import declared_version
-from ...runtime.embedding.codec import Codec, checked, codecs_of
 from ...runtime.embedding.hosts.memory.reuse import check_methods
+from ...runtime.embedding.machine_codecs import codecs_of
 from ...runtime.embedding.protocols import ContextMachine, DiskStateMachine, StateMachine
 from .checking import in_memory, on_disk
 from .checking.script import Script, Trace

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from ...api.proposals.envelope import decode_version
 from ...base.errors import StaleLeader
 from ...outbox.resource import AttemptStatus
 from ...raft.core.entry import Entry, EntryKind
-from ...runtime.embedding.applying.envelope import decode_version
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
 from ..sim.application import is_delivery
 from ..sim.memory_resource import MemoryStore

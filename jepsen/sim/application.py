@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any
 
+from ...api.proposals.codec import MsgpackCodec
+from ...api.proposals.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
 from ...outbox.state.codec import Enqueued
 from ...raft.core.entry import Entry
-from ...runtime.embedding.applying.envelope import Delivery, Envelope, Retention, decode_envelope, encode_envelope
-from ...runtime.embedding.codec import MsgpackCodec
 from ...runtime.embedding.hosts.memory.state import EmbeddedMachine
 from ...runtime.embedding.protocols import ApplyContext
 from .enqueuing import enqueue_steps

@@ -14,6 +14,8 @@ from uuid import UUID
 
 from ...api.cluster import TransferLeader
 from ...api.members import Member, Membership
+from ...api.proposals.codec import Codec, checked, fields_of
+from ...api.proposals.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
 from ...api.status import MachineVersion
 from ...base.errors import ConfigurationError, OutcomeUnknown, TransportError
 from ...base.times import Duration, seconds
@@ -29,13 +31,11 @@ from ..application.single import ADDRESS, SingleNode
 from ..config.extensions import Extensions, Platform, own_thread
 from ..process.starting import Patience
 from .applying.applier import ProposalApplier
-from .applying.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
 from .applying.program import Policy
 from .calls.durations import optional_seconds
 from .calls.following import follow
 from .calls.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .calls.submitting import check_id
-from .codec import Codec, checked, codecs_of, fields_of
 from .hosts.disk.host import DiskHost
 from .hosts.disk.state import DiskState
 from .hosts.interface import MachineHost, no_query
@@ -44,6 +44,7 @@ from .hosts.memory.replay_guard import ReplayGuard
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from .hosts.memory.state import EmbeddedMachine
 from .hosts.staging import Staging
+from .machine_codecs import codecs_of
 from .protocols import AnyMachine, DiskStateMachine
 from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of

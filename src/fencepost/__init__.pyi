@@ -98,8 +98,8 @@ from .runtime.application.single import SingleNode as SingleNode
 from .runtime.application.worker.app import Worker as Worker
 from .runtime.config.settings import TlsSettings as TlsSettings
 from .runtime.embedding.calls.enqueued_commands import EnqueuedCommand as EnqueuedCommand
-from .runtime.embedding.codec import Codec as Codec
-from .runtime.embedding.applying.envelope import ProposalRetention as ProposalRetention, Retention as Retention
+from .api.proposals.codec import Codec as Codec
+from .api.proposals.envelope import ProposalRetention as ProposalRetention, Retention as Retention
 from .runtime.embedding.node import Node as Node
 from .runtime.embedding.protocols import (
     ApplyContext as ApplyContext,

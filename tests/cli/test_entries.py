@@ -8,6 +8,7 @@ from typing import get_args
 import msgspec
 import pytest
 
+from fencepost.api.proposals.envelope import Delivery, Envelope, encode_envelope
 from fencepost.base.token import FencingToken
 from fencepost.cli.entries import KIND_LENGTH_MAX, entry_json, summary
 from fencepost.outbox.state.codec import (
@@ -45,7 +46,6 @@ from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply import verdicts as v
 from fencepost.raft.node.apply.cluster import encode_change
-from fencepost.runtime.embedding.applying.envelope import Delivery, Envelope, encode_envelope
 from fencepost.runtime.embedding.applying.marks import pack
 
 TOKEN = FencingToken(1, 3)

@@ -372,17 +372,17 @@ LIMITS = {
         ("runtime.process.starting:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
         ("runtime.application.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
         (
-            "runtime.embedding.applying.envelope:Retention.ids",
+            "api.proposals.envelope:Retention.ids",
             "Default `ProposalRetention.ids`",
             "Oldest ids forgotten",
         ),
         (
-            "runtime.embedding.applying.envelope:Retention.result_bytes",
+            "api.proposals.envelope:Retention.result_bytes",
             "Default `ProposalRetention.result_bytes`",
             "Oldest results dropped; below feature level 7, their ids too",
         ),
         (
-            "runtime.embedding.applying.envelope:Retention.seconds",
+            "api.proposals.envelope:Retention.seconds",
             "Default `ProposalRetention.seconds`",
             "Oldest ids forgotten",
         ),

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from ....api.proposals.codec import Codec
+from ....api.proposals.envelope import Status, decode_result, decode_version
 from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....raft.core.entry import Entry, EntryKind
 from ....runtime.embedding.applying.applier import CannotApply, ProposalApplier, rejection_text
-from ....runtime.embedding.applying.envelope import Status, decode_result, decode_version
-from ....runtime.embedding.codec import Codec, codecs_of
+from ....runtime.embedding.machine_codecs import codecs_of
 from .flat import Flat, difference, flatten
 
 POINTS_MAX = 32

@@ -11,11 +11,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....api.proposals.envelope import APPLIED, decode_envelope, decode_result, decode_version
 from ....base.errors import StateMismatch
 from ....raft.core.entry import Entry
 from ....raft.core.events import Actions, Event, Persist, Role, SnapshotTaken
 from ....raft.core.invariants import Summary
-from ....runtime.embedding.applying.envelope import APPLIED, decode_envelope, decode_result, decode_version
 from ...sim.on_disk.rows import Row
 from ..observed import ObservedNode
 from ..property import Property

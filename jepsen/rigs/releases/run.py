@@ -12,8 +12,8 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from ....api.proposals.envelope import Retention
 from ....base.units import SECOND
-from ....runtime.embedding.applying.envelope import Retention
 from ....runtime.embedding.verdicts import scans
 from ....runtime.embedding.verdicts.repair import COPIES_MAX
 from ...embedded.simulator import simulate

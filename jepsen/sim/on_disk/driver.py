@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ....api.method import Request, method, serves
+from ....api.proposals.envelope import decode_result
 from ....base.errors import NotLeader
 from ....base.principal import READ
 from ....base.replies import Reply
@@ -19,7 +20,6 @@ from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.reports import Consistency, Read
 from ....runtime.embedding.applying.applier import Executed, ProposalApplier
-from ....runtime.embedding.applying.envelope import decode_result
 from ....runtime.embedding.applying.program import Policy
 from ....runtime.embedding.hosts.disk.host import DiskHost
 from ....runtime.embedding.hosts.disk.state import DiskState

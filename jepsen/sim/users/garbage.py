@@ -5,10 +5,10 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from ....api.proposals import envelope
 from ....base.errors import UnknownEntry
 from ....base.token import FencingToken
 from ....outbox.state.codec import Activation, Cancel, Command, Retention, decode, encode
-from ....runtime.embedding.applying import envelope
 
 _VALUES: tuple[Any, ...] = (
     None,

@@ -9,19 +9,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageCorrupt, StorageError
-from ....base.logs import get_logger
-from ....base.units import SECOND
-from ....base.values import encodable
-from ....outbox.service.admission import Demand
-from ....outbox.state.codec import Command, Enqueued, check_command
-from ....raft.core.entry import Entry
-from ....raft.node.apply.verdicts import Abandoned, Scan
-from ....storage.shortage import shortage_behind
-from ..codec import Codec, decode_on_new_stack, decoder_of, dropped_fields, fields_of
-from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
-from .dedupe import DELIVERED, Ids, Remembered
-from .envelope import (
+from ....api.proposals.codec import Codec, decode_on_new_stack, decoder_of, dropped_fields, fields_of
+from ....api.proposals.envelope import (
     APPLIED,
     REJECTED,
     ApplyResult,
@@ -35,6 +24,17 @@ from .envelope import (
     encode_result,
     unwrap,
 )
+from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageCorrupt, StorageError
+from ....base.logs import get_logger
+from ....base.units import SECOND
+from ....base.values import encodable
+from ....outbox.service.admission import Demand
+from ....outbox.state.codec import Command, Enqueued, check_command
+from ....raft.core.entry import Entry
+from ....raft.node.apply.verdicts import Abandoned, Scan
+from ....storage.shortage import shortage_behind
+from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
+from .dedupe import DELIVERED, Ids, Remembered
 from .feeding import Feeds
 from .program import RULES_VERSION, Policy, Program
 from .snapshot_head import Head

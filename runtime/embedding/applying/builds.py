@@ -19,10 +19,10 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
+from ....api.proposals.codec import Codec, MsgpackCodec
+from ....api.proposals.fields import Record, alternatives, inner_types, record_of_model
 from ....base.foreign import is_model
 from ....storage.shortage import patiently
-from ..codec import Codec, MsgpackCodec
-from ..fields import Record, alternatives, inner_types, record_of_model
 
 _PACKAGE = __name__.partition(".")[0]
 _STANDARD = sys.stdlib_module_names

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
+from ....api.proposals.envelope import Retention, Status
 from ....base.units import SECOND
-from .envelope import Retention, Status
 
 _MS = 1_000_000
 _UUID_LENGTH = 36

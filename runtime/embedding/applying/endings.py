@@ -20,6 +20,8 @@ from typing import Any
 
 import msgspec
 
+from ....api.proposals.codec import checked
+from ....api.proposals.envelope import Delivery, Status, decode_result, encode_envelope
 from ....base.errors import FencepostError, ResourceUnavailable
 from ....base.levels import MACHINES_LEVEL, VERDICTS_LEVEL
 from ....base.token import FencingToken
@@ -36,10 +38,8 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import ProposalSink
 from ....resources.common.adapter import LocalFenceAdapter
 from ....resources.common.outcomes import BEHIND, again, failed, succeeded, unknown, waits
-from ..codec import checked
 from .applier import ProposalApplier, short_text
 from .dedupe import DELIVERED
-from .envelope import Delivery, Status, decode_result, encode_envelope
 
 FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
 """An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""

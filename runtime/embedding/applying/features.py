@@ -23,10 +23,18 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
+from ....api.proposals.codec import Codec, MsgpackCodec
+from ....api.proposals.fields import (
+    Record,
+    alternatives,
+    default_of,
+    is_array,
+    items_of_record,
+    keyed_fields,
+    record_of_model,
+)
 from ....base.foreign import is_model
 from ....base.values import plain
-from ..codec import Codec, MsgpackCodec
-from ..fields import Record, alternatives, default_of, is_array, items_of_record, keyed_fields, record_of_model
 
 FEATURES_MAX = 1200
 """The most hashes that a program announces. A type that has more is not gated."""

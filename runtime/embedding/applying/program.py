@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ....api.proposals.codec import Codec, fields_of
+from ....api.proposals.envelope import decode_envelope
 from ....base.errors import ConfigurationError, MachineTooOld
 from ....base.logs import get_logger
-from ..codec import Codec, fields_of
 from ..protocols import DiskStateMachine, takes_context
 from .builds import build_of
-from .envelope import decode_envelope
 from .features import Features
 
 _LOG = get_logger("fencepost.embedding")

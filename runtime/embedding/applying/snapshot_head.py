@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from ....api.proposals.envelope import SNAPSHOT_MAGIC
 from ....base.errors import StorageCorrupt, StorageFormatUnknown
 from ....raft.node.apply.plain_log import PlainLog
 from .dedupe import Ids, Remembered
-from .envelope import SNAPSHOT_MAGIC
 from .program import Program
 
 FORMAT_VERSION = 3

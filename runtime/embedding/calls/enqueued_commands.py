@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from ....api.proposals.envelope import ApplyResult, decode_names
 from ....base.errors import CommandFailed, FencepostError, OutcomeUnknown, ResultLost
 from ....base.times import Duration
 from ....base.values import json_or_text, suggested
@@ -18,7 +19,6 @@ from ....outbox.state.state import OutboxState
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
-from ..applying.envelope import ApplyResult, decode_names
 from .deadlines import Deadlines
 from .durations import optional_seconds
 from .owner_loop import OwnerLoop

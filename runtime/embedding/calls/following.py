@@ -7,13 +7,13 @@ from collections.abc import AsyncGenerator
 from typing import Any, TypeVar
 
 from ....api.log import GetEntries
+from ....api.proposals.envelope import decode_envelope, decode_version
 from ....base.errors import NotFound
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.staging import Phase
 from ....raft.node.loop import RaftLoop
 from ...connection import LocalConnection
 from ..applying.applier import ProposalApplier
-from ..applying.envelope import decode_envelope, decode_version
 from ..values import LogEntry
 from .wakeups import Watch
 

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import TypeVar
 from uuid import UUID
 
+from ....api.proposals.codec import Codec
+from ....api.proposals.envelope import APPLIED, Status, as_resent, decode_result
 from ....base.errors import (
     CommandInvalid,
     FencepostError,
@@ -36,8 +38,6 @@ from ....transport.client.command import id_text
 from ....transport.client.uncertainty import after_unknown
 from ...connection import LocalConnection
 from ...node import Server
-from ..applying.envelope import APPLIED, Status, as_resent, decode_result
-from ..codec import Codec
 from ..values import Applied
 from .deadlines import Deadlines
 from .enqueued_commands import Awaited

@@ -11,13 +11,13 @@ from itertools import chain
 
 from ....api.cluster import TransferLeader
 from ....api.handlers.transfer import TransferCalls
+from ....api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope, unwrap
 from ....base.errors import StateMachineMissing
 from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.core.quorum import VoteResult, vote_result
 from ....raft.core.step import Raft
 from ....raft.node.apply.plain_log import PlainLog
-from ..applying.envelope import SNAPSHOT_MAGIC, decode_envelope, unwrap
 
 
 class NoApplication(PlainLog):

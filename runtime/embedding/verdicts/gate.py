@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ....api.handlers.levels import FeatureLevels
+from ....api.proposals.envelope import decode_envelope, encode_version, is_resent
 from ....api.status import MachineVersion
 from ....base.errors import Busy, CommandInvalid, FieldUnknown, NotLeader
 from ....base.levels import FIRST_LEVEL, MACHINES_LEVEL, VERDICTS_LEVEL
@@ -23,7 +24,6 @@ from ....raft.node.observers import LoopObserver
 from ....raft.node.waiters.proposals import ProposalSink
 from ....storage.directory.identity import DataDirectory
 from ...ports import PeerNetwork
-from ..applying.envelope import decode_envelope, encode_version, is_resent
 from ..applying.features import common
 from ..hosts.staging import Staging
 from .docket import Docket

@@ -7,7 +7,7 @@ import functools
 import pytest
 
 from fencepost import ApplyContext
-from fencepost.runtime.embedding.codec import codecs_of
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 from fencepost.runtime.embedding.protocols import takes_context
 from fencepost.testing import Cluster, simulate
 

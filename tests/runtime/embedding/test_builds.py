@@ -13,15 +13,15 @@ import pytest
 from msgspec import Struct, defstruct
 
 from fencepost import SqliteMachine
+from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.runtime.embedding.applying.builds import build_of
-from fencepost.runtime.embedding.codec import MsgpackCodec
 
 SCHEMA = "CREATE TABLE t (a)"
 PROGRAM = """
 from dataclasses import dataclass
 from fencepost import SqliteMachine
 from fencepost.runtime.embedding.applying.builds import build_of
-from fencepost.runtime.embedding.codec import MsgpackCodec
+from fencepost.api.proposals.codec import MsgpackCodec
 
 FEE = 1
 

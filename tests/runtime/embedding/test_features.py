@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from msgspec import Struct, defstruct
 
+from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.runtime.embedding.applying.features import FEATURES_MAX, Features, common
-from fencepost.runtime.embedding.codec import MsgpackCodec
 
 
 def features(type_):

@@ -8,10 +8,10 @@ from structlog.testing import capture_logs
 
 from fencepost import OutcomeUnknown, ProposalRetention
 from fencepost.api.handlers.levels import FeatureLevels
+from fencepost.api.proposals.envelope import Envelope, as_resent, encode_envelope
 from fencepost.base.levels import RESENT_LEVEL
 from fencepost.base.units import SECOND
 from fencepost.runtime import assembly
-from fencepost.runtime.embedding.applying.envelope import Envelope, as_resent, encode_envelope
 from fencepost.runtime.embedding.id_window import TIMEOUT_MAX_S
 from fencepost.runtime.http.metrics import scrape
 from fencepost.runtime.operation_ids import new_operation_id

@@ -12,13 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fencepost import ConfigurationError, Retention
-from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
-from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.node.apply.machines import PreparingMachine
-from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.runtime.embedding.applying.applier import RESULT_BYTES_MAX, CannotApply
-from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
-from fencepost.runtime.embedding.applying.envelope import (
+from fencepost.api.proposals.codec import MsgpackCodec, checked
+from fencepost.api.proposals.envelope import (
     ApplyResult,
     Envelope,
     Status,
@@ -26,8 +21,14 @@ from fencepost.runtime.embedding.applying.envelope import (
     decode_result,
     encode_envelope,
 )
-from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of
+from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.node.apply.machines import PreparingMachine
+from fencepost.raft.node.apply.plain_log import PlainLog
+from fencepost.runtime.embedding.applying.applier import RESULT_BYTES_MAX, CannotApply
+from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 
 from .support import Add, Counters
 

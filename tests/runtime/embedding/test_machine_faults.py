@@ -11,14 +11,15 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import CommandInvalid, FencepostError, Node
+from fencepost.api.proposals.codec import MsgpackCodec
+from fencepost.api.proposals.envelope import Envelope, Retention, Status, encode_envelope
+from fencepost.api.proposals.fields import Fields
 from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.backlog import PIECE_ENTRIES
 from fencepost.runtime.embedding.applying.applier import SAMPLE_EVERY_NS
-from fencepost.runtime.embedding.applying.envelope import Envelope, Retention, Status, encode_envelope
-from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
-from fencepost.runtime.embedding.fields import Fields
 from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 from fencepost.testing import Cluster, simulate
 from tests.waiting import eventually_async
 

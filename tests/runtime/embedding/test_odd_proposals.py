@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from fencepost import ApplyContext, CommandInvalid, ProposalRejected
+from fencepost.api.proposals.envelope import Envelope, Status, decode_result, encode_envelope
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.runtime.embedding.applying.envelope import Envelope, Status, decode_result, encode_envelope
-from fencepost.runtime.embedding.codec import codecs_of
 from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 from fencepost.testing import check_state_machine
 
 from .disk.support import simulated

@@ -7,8 +7,8 @@ from contextlib import aclosing
 import pytest
 
 from fencepost import CommandInvalid, FencepostError, Node, OperationIdReused, Retention
-from fencepost.runtime.embedding.applying.envelope import Envelope, encode_envelope
-from fencepost.runtime.embedding.codec import MsgpackCodec
+from fencepost.api.proposals.codec import MsgpackCodec
+from fencepost.api.proposals.envelope import Envelope, encode_envelope
 from tests.waiting import eventually_async
 
 from .support import Add, Counters, counting

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from fencepost import Busy, CommandInvalid, MachineTooOld, NoLeader, OutcomeUnknown
+from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.runtime.embedding.applying.program import KINDS_BYTES_MAX, Policy, Program
-from fencepost.runtime.embedding.codec import MsgpackCodec
 
 from ...waiting import eventually_async
 from .disk.support import pass_time, simulated

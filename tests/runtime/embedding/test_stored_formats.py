@@ -1,7 +1,6 @@
 """The bytes of the machine's entries, which nodes of another release have to read."""
 
-from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
-from fencepost.runtime.embedding.applying.envelope import (
+from fencepost.api.proposals.envelope import (
     Delivery,
     Resent,
     Retention,
@@ -9,6 +8,7 @@ from fencepost.runtime.embedding.applying.envelope import (
     decode_envelope,
     encode_envelope,
 )
+from fencepost.runtime.embedding.applying.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.applying.snapshot_head import write_head
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.api.proposals.codec import MsgpackCodec
 from fencepost.base.errors import (
     ClusterMismatch,
     CommandInvalid,
@@ -22,7 +23,6 @@ from fencepost.base.principal import PermissionDenied
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.raft.core.events import Role
 from fencepost.runtime.embedding.calls.submitting import Submissions
-from fencepost.runtime.embedding.codec import MsgpackCodec
 
 
 class LeaderThatIsReplaced:

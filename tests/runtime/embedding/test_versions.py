@@ -8,8 +8,8 @@ from contextlib import aclosing
 import pytest
 
 from fencepost import Node
+from fencepost.api.proposals.envelope import encode_version
 from fencepost.base.errors import CommandInvalid, ConfigurationError, MachineTooOld, StateMachineMissing
-from fencepost.runtime.embedding.applying.envelope import encode_version
 from fencepost.runtime.embedding.applying.program import MACHINE_VERSION_MAX
 
 from .disk.support import pass_time, simulated

@@ -14,11 +14,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from .....api.proposals.envelope import SNAPSHOT_MAGIC
 from .....base.errors import StorageCorrupt, StorageFormatUnknown, StorageFull
 from .....base.units import SECOND
 from .....raft.core.entry import EntryKind
 from .....raft.node.snapshot_format import Rewriter
-from ...applying.envelope import SNAPSHOT_MAGIC
 from ...applying.snapshot_head import Head, decode_head, without_files
 from .inbox import Inbox
 from .room import Room

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
+from .....api.proposals.envelope import APPLIED, Status
 from .....base.errors import NotFound, SnapshotFailed, StorageCorrupt
 from .....base.logs import get_logger
 from .....outbox.state.codec import Enqueued
@@ -18,7 +19,6 @@ from .....storage.shortage import Doubts, patiently
 from ...applying.applier import WITHOUT_RESULT, Executed, ProposalApplier, has_effect, short_text
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
-from ...applying.envelope import APPLIED, Status
 from ...applying.marks import NOT_EXECUTED, Marks, mark_of, mark_of_scan, without_result
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
 from ...protocols import DiskStateMachine

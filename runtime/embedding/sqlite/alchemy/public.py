@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from .....base.errors import ConfigurationError
-from ...codec import _function_of
+from ...machine_codecs import _function_of
 
 if TYPE_CHECKING:
     from sqlalchemy import MetaData

@@ -10,6 +10,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TypeVar
 
+from .....api.proposals.envelope import SNAPSHOT_MAGIC
 from .....base.errors import NotFound, SnapshotExists, StorageError
 from .....base.fsync import fsync
 from .....raft.core.entry import EntryKind
@@ -17,7 +18,6 @@ from .....raft.node.apply.cluster import ClusterMachine
 from .....raft.node.snapshot_format import decode_snapshot, skip
 from .....storage.backup.files import BackupFile, damaged, verified_backup
 from .....storage.disk import Disk, RealDisk
-from ...applying.envelope import SNAPSHOT_MAGIC
 from ...applying.snapshot_head import decode_head
 from ..files import APPLICATION_ID
 from ..preparing import OnConnect

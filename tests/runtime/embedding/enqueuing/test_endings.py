@@ -19,10 +19,10 @@ from fencepost import (
     ProposalRejected,
     ProposalRetention,
 )
+from fencepost.api.proposals.codec import MsgpackCodec
+from fencepost.api.proposals.envelope import Delivery, encode_envelope
 from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
-from fencepost.runtime.embedding.applying.envelope import Delivery, encode_envelope
-from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.testing import Cluster
 
 from ....waiting import eventually_async

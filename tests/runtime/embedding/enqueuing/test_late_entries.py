@@ -2,13 +2,13 @@
 
 import pytest
 
+from fencepost.api.proposals.envelope import Delivery, encode_envelope
 from fencepost.outbox.state.codec import Enqueued, Place, Redrive, encode
 from fencepost.outbox.state.invariants import violations
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.runtime.embedding.applying.envelope import Delivery, encode_envelope
-from fencepost.runtime.embedding.codec import codecs_of
 from fencepost.runtime.embedding.hosts.memory.state import EmbeddedMachine
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 
 from ..upgrades import V1
 

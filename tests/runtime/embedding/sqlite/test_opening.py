@@ -11,7 +11,7 @@ import pytest
 
 from fencepost import ApplyContext, SqliteMachine
 from fencepost.base import errors
-from fencepost.runtime.embedding.codec import codecs_of
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 
 from .support import CONTEXT, SCHEMA, add, batch, column, execute, make, opened
 

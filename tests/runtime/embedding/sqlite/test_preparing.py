@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import ConfigurationError, ProposalRejected
 from fencepost.runtime.embedding.applying.builds import build_of
-from fencepost.runtime.embedding.codec import codecs_of
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 
 from .support import CONTEXT, batch, column, make, numbers, opened, slices
 

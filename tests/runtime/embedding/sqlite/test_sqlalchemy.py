@@ -47,7 +47,7 @@ from fencepost import (
 )
 from fencepost.jepsen.cluster.local import free_port
 from fencepost.runtime.embedding.applying.builds import build_of
-from fencepost.runtime.embedding.codec import codecs_of
+from fencepost.runtime.embedding.machine_codecs import codecs_of
 from fencepost.runtime.embedding.sqlite.alchemy import sessions
 
 from .support import CONTEXT, batch, column, opened, written

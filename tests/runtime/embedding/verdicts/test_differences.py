@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from fencepost import ApplyContext, NoLeader, ProposalRejected, ResultLost
+from fencepost.api.proposals.envelope import Retention
 from fencepost.base.errors import StorageFull
 from fencepost.raft.node.apply.verdicts import Keep
-from fencepost.runtime.embedding.applying.envelope import Retention
 from fencepost.runtime.embedding.verdicts import repair, scans
 from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
 

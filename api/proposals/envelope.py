@@ -21,9 +21,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from ....base.errors import ConfigurationError, TransportError
-from ....outbox.state.codec import Enqueued
-from ....outbox.state.enqueued import default_id
+from ...base.errors import ConfigurationError, TransportError
+from ...outbox.state.codec import Enqueued
+from ...outbox.state.enqueued import default_id
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
