@@ -71,6 +71,7 @@ from .embedding.hosts.disk.host import DiskHost
 from .embedding.hosts.interface import Site
 from .embedding.hosts.missing import ProposalGuard
 from .embedding.id_window import IdWindow
+from .embedding.proposal_calls import ProposalCalls
 from .embedding.verdicts.court import Court
 from .embedding.verdicts.operator import MachineCalls
 from .health import HealthMonitor
@@ -411,6 +412,7 @@ class WiredNode:
             ScopeCalls(self.leases, quorum),
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),
+            ProposalCalls(loop, ports.proposals, lambda: self._guard, lambda: self.levels.level, address),
             MachineCalls(
                 loop,
                 lambda: self.court,

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
+from functools import cached_property
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
@@ -51,6 +52,10 @@ class MsgpackCodec(Generic[T]):
             ) from error
         self.fields = Fields(type_)
 
+    @cached_property
+    def fields_with_models(self) -> Fields:
+        return Fields(self._decoder.type, in_models=True)
+
     def encode(self, value: T) -> bytes:
         try:
             return self._encoder.encode(value)
@@ -91,20 +96,33 @@ def checked(codec: Codec[T], value: T, what: str) -> bytes:
         data = codec.encode(value)
         codec.decode(data)
     except Exception as error:  # A custom codec may raise anything.
-        raise CommandInvalid(
-            f"{what} {_short(value)} does not fit: {error}", next_step="nothing was sent; correct it"
-        ) from error
+        raise _misfit(what, value, error) from error
     return data
 
 
-def fields_of(codec: Codec[Any]) -> Fields | None:
+def encoded(codec: Codec[T], value: T, what: str) -> bytes:
+    """Encode ``value`` for a receiver that checks it. Raises :class:`CommandInvalid`."""
+    try:
+        return codec.encode(value)
+    except Exception as error:  # A model's serialiser may raise anything.
+        raise _misfit(what, value, error) from error
+
+
+def _misfit(what: str, value: object, error: Exception) -> CommandInvalid:
+    return CommandInvalid(f"{what} {_short(value)} does not fit: {error}", next_step="nothing was sent; correct it")
+
+
+def fields_of(codec: Codec[Any], *, in_models: bool = False) -> Fields | None:
     """The fields that a codec knows. None for a custom codec, and for a type without records."""
-    return codec.fields if isinstance(codec, MsgpackCodec) and codec.fields.exist else None
+    if not isinstance(codec, MsgpackCodec):
+        return None
+    fields = codec.fields_with_models if in_models else codec.fields
+    return fields if fields.exist else None
 
 
-def dropped_fields(codec: Codec[T], data: bytes, value: T) -> set[str]:
+def dropped_fields(codec: Codec[T], data: bytes, value: T, *, in_models: bool = False) -> set[str]:
     """The fields of ``data`` that were dropped when it was decoded to ``value``."""
-    if (fields := fields_of(codec)) is None:
+    if (fields := fields_of(codec, in_models=in_models)) is None:
         return set()
     with suppress(Exception):  # A record's ``__post_init__`` may have put anything into it.
         if codec.encode(value) == data:  # This is the usual case, and much faster than a search.

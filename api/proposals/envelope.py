@@ -7,7 +7,7 @@ A leader refuses any other proposal before appending it. Earlier versions did no
 when it applies it. That includes an unknown version: a new one needs a new feature level, which stops older nodes
 first.
 
-A node that forwards a proposal may wrap the entry together with the command's dispensable fields; see ``fields.py``.
+A client, or a node that forwards a proposal, may wrap the entry with the command's dispensable fields (``fields.py``).
 The leader checks the fields and appends only the entry. A leader of an earlier release refuses the wrapped form.
 """
 
@@ -68,7 +68,7 @@ class Envelope(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class Resent(Envelope, frozen=True):
-    """A proposal that its node sends again, because an earlier try had no answer. It needs ``RESENT_LEVEL``."""
+    """A proposal that is sent again, because an earlier try had no answer. It needs ``RESENT_LEVEL``."""
 
     after_index: int
     """The log was committed up to here before the first try, so that try can only have a higher index."""
@@ -155,6 +155,11 @@ def decode_envelope(data: bytes) -> Envelope | None:
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             return (_resent if is_resent(data) else _deliveries).decode(data[4:])
         return None
+
+
+def looks_like_entry(data: bytes) -> bool:
+    """Whether a leader might take these bytes for an encoded proposal, wrapped or not."""
+    return data.startswith((_HEAD, _FORWARDED_HEAD))
 
 
 def is_resent(entry: bytes) -> bool:

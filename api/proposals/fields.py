@@ -14,8 +14,16 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
+from ...base.foreign import is_model
+
 Record = types.StructType | types.DataclassType | types.TypedDictType | types.NamedTupleType
 _NO_DEFAULT = object()
+
+IN_MODELS = "*"
+"""Among the dispensable fields, this asks the leader to check the fields of Pydantic models too.
+
+Only a client asks for that. The leader knows the types of the other members, and checks their models against those.
+"""
 
 
 class _Use(Enum):
@@ -27,8 +35,11 @@ class _Use(Enum):
 class Fields:
     """The fields of the records, such as dataclasses, that a type holds at any depth."""
 
-    def __init__(self, type_: Any) -> None:
+    def __init__(self, type_: Any, *, in_models: bool = False) -> None:
+        """With ``in_models``, Pydantic models count as records."""
         self.root = types.type_info(type_)
+        self._in_models = in_models
+        self._models: dict[type, types.Type] = {}
         self._known: dict[int, dict[object, tuple[types.Type, object]]] = {}
         """For the ``id`` of each record type: each field's type and default, by its key in the encoding."""
         self._learn(self.root)
@@ -47,6 +58,10 @@ class Fields:
         return sorted({path for path, _ in uses} - {path for path, use in uses if use is _Use.SET})
 
     def _learn(self, kind: types.Type) -> None:
+        if self._in_models and isinstance(kind, types.CustomType) and is_model(kind.cls):
+            if kind.cls not in self._models:
+                self._models[kind.cls] = record_of_model(kind.cls)
+            kind = self._models[kind.cls]
         if isinstance(kind, Record) and id(kind) not in self._known:
             self._known[id(kind)] = {key: (field.type, default_of(field)) for key, field in keyed_fields(kind).items()}
             for field in kind.fields:
@@ -65,6 +80,8 @@ class Fields:
         """Visit ``value`` as a ``kind``. A member of a union that has another shape or tag yields nothing."""
         if not isinstance(value, dict | list):
             return
+        if isinstance(kind, types.CustomType):
+            kind = self._models.get(kind.cls, kind)
         if isinstance(kind, Record):
             known = self._known[id(kind)]
             for key, item in (items_of_record(kind, value) or {}).items():

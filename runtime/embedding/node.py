@@ -24,6 +24,7 @@ from ...outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ...outbox.status import STALL_AFTER_NS
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
+from ...transport.client.command import check_id
 from ...transport.client.holder import Campaign
 from ..application.outbox import Outbox
 from ..application.runtimes import Runtime
@@ -35,7 +36,6 @@ from .applying.program import Policy
 from .calls.durations import optional_seconds
 from .calls.following import follow
 from .calls.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
-from .calls.submitting import check_id
 from .hosts.disk.host import DiskHost
 from .hosts.disk.state import DiskState
 from .hosts.interface import MachineHost, no_query
@@ -136,7 +136,7 @@ class Node(Generic[C, R]):
             self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
             self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
             self._fields = fields_of(self._commands)
-            policy = Policy(on_error, skip_entries, hold_version)
+            policy = Policy(on_error, skip_entries, hold_version, self._retention)
             if isinstance(machine, DiskStateMachine):
                 applier = ProposalApplier(machine, self._commands, self._results, policy)
                 self._host = DiskHost(DiskState(machine, applier))

@@ -114,6 +114,7 @@ _NAMES_BY_MODULE = {
     ".transport.client.command": ["Command"],
     ".transport.client.holder": ["Leader"],
     ".transport.client.lease": ["LeaseState"],
+    ".transport.client.proposed": ["Proposed"],
     ".transport.client.sync": ["SyncClient"],
     ".transport.client.sync_holder": ["SyncLeader"],
     ".transport.tls.credentials": ["Credentials"],

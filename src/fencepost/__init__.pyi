@@ -128,6 +128,7 @@ from .transport.client.backup import Backup as Backup
 from .transport.client.command import Command as Command
 from .transport.client.holder import Leader as Leader
 from .transport.client.lease import LeaseState as LeaseState
+from .transport.client.proposed import Proposed as Proposed
 from .transport.client.sync import SyncClient as SyncClient
 from .transport.client.sync_holder import SyncLeader as SyncLeader
 from .transport.tls.credentials import Credentials as Credentials

@@ -5,28 +5,32 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
+from types import UnionType
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
-from ...base.errors import CommandInvalid, ConfigurationError, FencepostError
+from ...base.errors import ConfigurationError, FencepostError
 from ...base.times import Duration, seconds
 from ...base.tracing import current_trace
 from ...outbox.requests import Answer, Wait
-from ...outbox.state.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode, with_trace
+from ...outbox.state.codec import Command, check_command, encode, with_trace
 from ...raft.ports import Clock, Randomness
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials
 from .admin import AdminClient
 from .bulk import C, submit_window
-from .command import converted
+from .command import check_id, checked_proposal, converted
 from .engine import Engine
 from .link import ClientOptions
 from .loops import Engines
+from .proposed import Proposed, R
 from .reroutes import Reroutes
 from .routes import Routes
 from .search import SWEEP_S
 
 if TYPE_CHECKING:
+    from ...api.proposals.codec import Codec
     from .holder import Campaign
 
 TTL_S = 10.0
@@ -167,18 +171,37 @@ class Client(AdminClient):
         """
         return submit_window(lambda command: self._start(command, wait, timeout_s), commands, window=window)
 
-    async def propose(self, data: bytes, *, timeout_s: Duration | None = None) -> Answer:
-        """Append ``data`` to the log, for the application's own state machine.
+    async def propose(
+        self,
+        data: object,
+        *,
+        id: str | UUID | None = None,
+        result_type: type[R] | UnionType | None = None,
+        commands: Codec[Any] | None = None,
+        results: Codec[R] | None = None,
+        timeout_s: Duration | None = None,
+    ) -> Proposed[R]:
+        """Pass ``data`` to the cluster's state machine, as :meth:`Node.propose` does, and with the same errors.
 
-        Proposals have no id and cannot be deduplicated. They are retried only if definitely not executed; otherwise
-        :class:`OutcomeUnknown` is raised at once. More than 1 MiB raises :class:`CommandInvalid` before sending.
+        With an ``id`` the proposal is applied once, whether clients or nodes send it, and it is retried across
+        failovers. Without one, a lost response raises :class:`OutcomeUnknown` at once. The leader's
+        :class:`Retention` applies. Also raises :class:`NoEndpoint`, and :class:`FieldUnknown` if the machine would
+        drop a field.
+
+        The result is decoded as ``result_type``, by default to plain values, such as a dict for a dataclass. If the
+        nodes have ``commands`` or ``results`` codecs, pass the same. An encoded proposal may have about 1 MiB.
+
+        A cluster without a state machine takes only bytes without an id, and just appends them to its log.
         """
-        return await self._propose(data, "", timeout_s)
+        from . import proposals  # Imported here, because most programs only submit commands.
+
+        proposal = proposals.Proposal(data, check_id(id), result_type, commands, results)
+        return await proposals.proposer_of(self._engines.current()).propose(proposal, self._limit_s(timeout_s))
 
     def _propose(self, data: bytes, operation_id: str, timeout_s: Duration | None) -> asyncio.Future[Answer]:
-        """An embedded node passes the ``operation_id`` by which its machine deduplicates, and repeats the call."""
+        """Send an entry that an embedded node has encoded. That node repeats the call if there is an id."""
         limit_s, engine = self._limit_s(timeout_s), self._engines.current()
-        return engine.start(int(Wait.DONE), _checked_proposal(data), operation_id, limit_s, proposal=True)
+        return engine.start(int(Wait.DONE), checked_proposal(data), operation_id, limit_s, proposal=True)
 
     def lead(
         self,
@@ -224,20 +247,3 @@ def watch_unsure_replays(client: Client, tell: Callable[[str], None]) -> None:
     That is a submission which was sent again after a lost answer, and is about to be answered as ``replayed``.
     """
     client._engines.current().on_unsure_replay = tell
-
-
-def _checked_proposal(data: object) -> bytes:
-    """Raise :class:`CommandInvalid` if ``data`` is not a valid proposal.
-
-    If the client sent invalid data, the other requests in the same frame would fail too.
-    """
-    if type(data) is not bytes:
-        if not isinstance(data, bytes | bytearray | memoryview):
-            raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")
-        data = bytes(data)  # The length of a memoryview counts items, not bytes.
-    if len(data) > PAYLOAD_BYTES_MAX:
-        raise CommandInvalid(
-            f"a proposal of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
-            next_step="store the bulk elsewhere and propose a reference to it",
-        )
-    return data

@@ -64,6 +64,15 @@ def id_text(operation_id: object) -> str:
     return str.__str__(operation_id)  # Converts a str subclass, such as an enum member, to a plain string.
 
 
+def check_id(operation_id: str | UUID | None) -> str:
+    """Return the id as a string, empty for None. Raises :class:`CommandInvalid` for an invalid id."""
+    if operation_id is None:
+        return ""
+    operation_id = id_text(operation_id)
+    codec.check_command(codec.Command(operation_id, "-", "-", "", b""))
+    return operation_id
+
+
 def converted(command: codec.Command) -> codec.Command:
     """The command with its id as a string and its payload as bytes. Raises :class:`CommandInvalid`."""
     payload: object = command.payload
@@ -74,3 +83,18 @@ def converted(command: codec.Command) -> codec.Command:
     except values.InvalidValue as error:
         raise CommandInvalid(f"payload: {error}") from error
     return command._replace(operation_id=id_text(command.operation_id), payload=data)
+
+
+def checked_proposal(data: bytes | bytearray | memoryview) -> bytes:
+    """Raise :class:`CommandInvalid` if ``data`` is too large for a proposal.
+
+    If the client sent it, the other requests in the same frame would fail too.
+    """
+    if type(data) is not bytes:
+        data = bytes(data)  # The length of a memoryview counts items, not bytes.
+    if len(data) > codec.PAYLOAD_BYTES_MAX:
+        raise CommandInvalid(
+            f"a proposal of {len(data)} bytes; the limit is {codec.PAYLOAD_BYTES_MAX} bytes",
+            next_step="store the bulk elsewhere and propose a reference to it",
+        )
+    return data

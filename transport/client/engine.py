@@ -6,13 +6,13 @@ and one periodic sweep checks deadlines and silent links. See docs/lifecycle.md:
     done, refused         the future completes
     retry                 not executed: resent
     unknown, link lost    a submission is resent, and now ends only with a definite answer or OutcomeUnknown;
-                          a proposal cannot be deduplicated and fails with OutcomeUnknown
+                          a proposal fails with OutcomeUnknown
     late, with new leader a submission is sent to the new leader too; a proposal waits
     silent, and replaced  the same, without waiting until the request is late (silence.py)
     deadline              OutcomeUnknown if it may have been executed, otherwise the cause of the delay
 
-The submissions of a lane are sent and resent in order (lanes.py). An embedded node's proposal with an id does not wait
-for a replaced leader. It fails with OutcomeUnknown, so that the node can repeat it.
+The submissions of a lane are sent and resent in order (lanes.py). A proposal with an id does not wait for a replaced
+leader. It fails with OutcomeUnknown, so that proposals.py or an embedded node can repeat it in another form.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
 
 if TYPE_CHECKING:
+    from .proposals import Proposer
     from .session import Session
 
 FLUSH_REQUESTS = 256
@@ -91,6 +92,7 @@ class Engine:
         """Is told of each answer ``replayed`` that an earlier try of the same request may have caused."""
         self.reroutes = Reroutes()
         self.session: Session | None = None
+        self.proposer: Proposer | None = None
         self.incarnation = 0
         """The highest cluster incarnation that has shown a leader."""
         self.cluster_id = ""

@@ -123,7 +123,9 @@ def failure_of(request: Request, tried: Sequence[str]) -> OutcomeUnknown:
         return OutcomeUnknown(
             f"the proposal may have been committed: {why}",
             tried=tried,
-            next_step="read the state it would have changed before proposing it again",
+            next_step="retry with the same id"
+            if request.operation_id
+            else "read the state it would have changed before proposing it again",
         )
     return OutcomeUnknown(
         f"operation {request.operation_id} may have been executed: {why}",

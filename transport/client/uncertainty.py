@@ -15,6 +15,9 @@ from ...base.errors import (
     WrongState,
 )
 
+RESEND_PAUSE_S = 0.05
+"""The delay after each lost response to a proposal but the first, which a successor may be ready to answer."""
+
 _COVERS_ALL_TRIES = (OperationIdReused, ProposalAbandoned, ProposalRejected, ResultLost, WrongState, OutcomeUnknown)
 
 

@@ -24,6 +24,7 @@ from ....api.proposals.envelope import (
     encode_result,
     unwrap,
 )
+from ....api.proposals.fields import IN_MODELS
 from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageCorrupt, StorageError
 from ....base.logs import get_logger
 from ....base.units import SECOND
@@ -162,11 +163,11 @@ class ProposalApplier(Generic[C, R]):
         """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
 
     def check_proposal(self, data: bytes) -> bytes:
-        """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
+        """Return the entry to append. Raises :class:`CommandInvalid` unless a node or client has encoded it."""
         data, dispensable = unwrap(data)
         envelope = decode_envelope(data)
         if envelope is None or isinstance(envelope, Delivery):
-            raise CommandInvalid("this cluster has a state machine, which only takes proposals from Node.propose")
+            raise CommandInvalid("this cluster has a state machine; propose with Node, or a Client newer than 0.7.0")
         if envelope.operation_id:
             check_command(Command(envelope.operation_id, "-", "-", "", b""))
             if envelope.retention is None or min(envelope.retention) < 1:
@@ -177,9 +178,10 @@ class ProposalApplier(Generic[C, R]):
             raise CommandInvalid(f"the state machine cannot decode the proposal: {short_text(error)}") from error
         if dispensable is None:
             return data
-        if lost := dropped_fields(self.commands, envelope.command, command).difference(dispensable):
+        dropped = dropped_fields(self.commands, envelope.command, command, in_models=IN_MODELS in dispensable)
+        if lost := dropped.difference(dispensable):
             raise FieldUnknown(
-                f"another node's version of the program would drop these fields: {', '.join(sorted(lost))[:1000]}",
+                f"the leader's version of the program would drop these fields: {', '.join(sorted(lost))[:1000]}",
                 next_step="upgrade every node before you set a new field",
             )
         return data

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ....api.proposals.codec import Codec, fields_of
-from ....api.proposals.envelope import decode_envelope
+from ....api.proposals.envelope import Retention, decode_envelope
 from ....base.errors import ConfigurationError, MachineTooOld
 from ....base.logs import get_logger
 from ..protocols import DiskStateMachine, takes_context
@@ -34,11 +34,12 @@ and a table can be dropped before those that refer to it.
 
 
 class Policy(NamedTuple):
-    """The arguments of ``Node`` that say how the program's mistakes are treated."""
+    """The arguments of ``Node`` that say how the program's mistakes are treated, and how long ids are kept."""
 
     on_error: str | None = None
     skip_entries: Collection[int] = ()
     hold_version: bool = False
+    retention: Retention = Retention()
 
 
 class Abilities(msgspec.Struct, frozen=True):
@@ -64,7 +65,8 @@ class Program:
         """Raises :class:`ConfigurationError` for an invalid ``machine_version`` or ``on_error``."""
         if policy.on_error not in (None, "abandon", "stop"):
             raise ConfigurationError(f"on_error is {policy.on_error!r}", next_step='pass "abandon" or "stop"')
-        self._machine, self._results, self._policy = machine, results, policy
+        self._machine, self.results, self._policy = machine, results, policy
+        self.retention = policy.retention
         own = machine if isinstance(machine, DiskStateMachine) else DiskStateMachine
         self.undoes, self.compares, self.library = own._undoes, own._compares, own._library
         self.abandons = policy.on_error == "abandon" if policy.on_error else self.undoes
@@ -77,7 +79,7 @@ class Program:
 
     @cached_property
     def build(self) -> str:
-        return build_of(self._machine, self._results)
+        return build_of(self._machine, self.results)
 
     @cached_property
     def features(self) -> Features:

@@ -9,33 +9,28 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeVar
-from uuid import UUID
 
 from ....api.proposals.codec import Codec
 from ....api.proposals.envelope import APPLIED, Status, as_resent, decode_result
+from ....api.proposals.results import IF_FORGOTTEN, error_for, undecodable
 from ....base.errors import (
     CommandInvalid,
     FencepostError,
     FieldUnknown,
     OperationIdExpired,
-    OperationIdReused,
     Outcome,
     OutcomeUnknown,
-    ProposalAbandoned,
-    ProposalRejected,
-    ResultLost,
     TransportError,
     all_errors,
 )
 from ....base.levels import RESENT_LEVEL
 from ....base.logs import get_logger
 from ....outbox.requests import Answer, AnswerStatus, Wait
-from ....outbox.state.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
+from ....outbox.state.codec import PAYLOAD_BYTES_MAX, Command, encode
 from ....outbox.state.command_state import CommandState
 from ....raft.core.events import Role
 from ....transport.client.api import Client
-from ....transport.client.command import id_text
-from ....transport.client.uncertainty import after_unknown
+from ....transport.client.uncertainty import RESEND_PAUSE_S, after_unknown
 from ...connection import LocalConnection
 from ...node import Server
 from ..values import Applied
@@ -46,15 +41,6 @@ from .owner_loop import OwnerLoop, on_owner_loop
 _LOG = get_logger("fencepost.embedding")
 
 R = TypeVar("R")
-
-PAUSE_S = 0.05
-"""The delay after each lost response but the first, which a successor may be ready to answer."""
-_REFUSALS: dict[int, type[FencepostError]] = {
-    Status.REUSED: OperationIdReused,
-    Status.EXPIRED: OperationIdExpired,
-    Status.INVALID: CommandInvalid,
-    Status.REJECTED: ProposalRejected,
-}
 
 
 class Submissions:
@@ -181,7 +167,7 @@ class Submissions:
             return await self._retry(tries, lambda answer: applied_of(answer, results, self.awaited), deadline, first)
         except OutcomeUnknown as error:
             if isinstance(error.__cause__, OperationIdExpired):
-                error.next_step = "read the state before proposing it again, because its id may have been forgotten"
+                error.next_step = IF_FORGOTTEN
             raise
 
     async def _forward(
@@ -230,7 +216,7 @@ class Submissions:
             except OutcomeUnknown as error:
                 if not tries.repeats or self._loop.time() >= deadline:
                     raise
-                pause_s, unknown = PAUSE_S if unknown else 0, error
+                pause_s, unknown = RESEND_PAUSE_S if unknown else 0, error
             except FencepostError as error:
                 raise after_unknown(unknown, self._with_cause(error))  # noqa: B904 - it stands for ``error``
             await asyncio.sleep(pause_s)
@@ -276,31 +262,15 @@ class _Tries:
         return OutcomeUnknown(f"{message}: {why}", next_step=next_step)
 
 
-def check_id(operation_id: str | UUID | None) -> str:
-    """Return the id as a string, empty for None. Raises :class:`CommandInvalid` for an invalid id."""
-    if operation_id is None:
-        return ""
-    operation_id = id_text(operation_id)
-    check_command(Command(operation_id, "-", "-", "", b""))
-    return operation_id
-
-
 def applied_of(answer: Answer, results: Codec[R], awaited: Awaited) -> Applied[R]:
     """Decode the response to a proposal. Raises the errors listed by :meth:`Node.propose`."""
     applied = decode_result(answer.result)
     if applied.status != APPLIED:
-        if applied.status == Status.RESULT_LOST:
-            raise ResultLost(f"applied at index {applied.index}, but {applied.reason}")
-        if applied.status == Status.ABANDONED:
-            raise ProposalAbandoned(
-                f"nothing was changed, because apply raised {applied.reason}",
-                next_step="correct the proposal or the program, and use a new id",
-            )
-        raise _REFUSALS.get(applied.status, OutcomeUnknown)(applied.reason)
+        raise error_for(applied)
     try:
         result = results.decode(applied.result)
     except Exception as error:  # A custom codec may raise anything.
-        raise ResultLost(f"applied at index {applied.index}, but its result cannot be decoded: {error}") from error
+        raise undecodable(applied, error) from error
     made = Applied(result, applied.index, applied.term, applied.replayed)
     if applied.reason_or_ids:
         object.__setattr__(made, "_commands", awaited.handles(applied))

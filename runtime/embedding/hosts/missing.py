@@ -63,22 +63,38 @@ class ProposalGuard:
         raft = self._raft
         if self._has_machine and all(self._peers.values()):
             return True
-        entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.
-        if raft.role is not Role.LEADER or decode_envelope(entry) is None:
+        if raft.role is not Role.LEADER:
             return True
-        machines = {**self._peers, raft.node_id: self._has_machine}
-        lacking = [node for node in raft.configuration.members if machines.get(node) is False]
-        if lacking and vote_result(raft.configuration, machines) is not VoteResult.WON:
-            raise StateMachineMissing(
-                f"a majority of the voters must run with the state machine, and these do not: {', '.join(lacking)}",
-                next_step="fencepost explain STATE_MACHINE_MISSING",
-            )
-        if not self._has_machine and not self._handing_over:
-            able = [node for node in raft.configuration.voters if machines.get(node)]
+        if self.hands_over():  # Plain bytes too, because a client sends those until it is told of a machine.
+            return False
+        entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.
+        if decode_envelope(entry) is not None and not self._majority_has_machine():
+            machines = self._machines()
+            if lacking := [node for node in raft.configuration.members if machines.get(node) is False]:
+                raise StateMachineMissing(
+                    f"a majority of the voters must run with the state machine, and these do not: {', '.join(lacking)}",
+                    next_step="fencepost explain STATE_MACHINE_MISSING",
+                )
+            return self._has_machine
+        return True
+
+    def hands_over(self) -> bool:
+        """Whether this leader lacks the machine that a majority has. If so, it transfers its leadership."""
+        if self._has_machine or not any(self._peers.values()) or not self._majority_has_machine():
+            return False
+        if not self._handing_over:
+            raft = self._raft
+            able = [node for node in raft.configuration.voters if self._peers.get(node)]
             self._handing_over = True
             target = max(able, key=lambda node: raft.progress[node].contact_at)
             self._transfers.transfer_leader(TransferLeader(target), self._transfer_ended)
-        return self._has_machine
+        return True
+
+    def _machines(self) -> dict[str, bool]:
+        return {**self._peers, self._raft.node_id: self._has_machine}
+
+    def _majority_has_machine(self) -> bool:
+        return vote_result(self._raft.configuration, self._machines()) is VoteResult.WON
 
     def _transfer_ended(self, body: object, error: BaseException | None) -> None:
         self._handing_over = False

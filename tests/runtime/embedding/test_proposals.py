@@ -34,7 +34,7 @@ async def test_bad_proposals_never_reach_the_log(tmp_path):
         first = await node.propose(Add("a", 1))
         for data in (b"fpe!", b"text", *map(encode_envelope, envelopes)):
             with pytest.raises(CommandInvalid):
-                await client.propose(data)
+                await client._propose(data, "", None)
         log = (await client.call("log.entries", {"after_index": first.index}))["entries"]
         assert [kind for _, _, kind, *_ in log if kind == 3] == []
         assert (await node.propose(Add("a", 1))).result == 2

@@ -115,7 +115,7 @@ async def test_a_node_without_the_machine_holds_the_version_back():
 async def test_a_client_cannot_propose_a_version(program, error):
     async with Fleet(program) as fleet, fleet.client() as client:
         with pytest.raises(error):
-            await client.propose(encode_version(2))
+            await client._propose(encode_version(2), "", None)
 
 
 @simulated

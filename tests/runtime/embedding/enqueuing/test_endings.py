@@ -181,7 +181,7 @@ async def test_only_the_outbox_delivers_endings():
         assert (await shop.client.submit(Command("c", "state-machine", "bank.pay", "", ending))).state == "failed"
         command = cluster.nodes["n1"]._commands.encode(Pay("ann"))
         with pytest.raises(CommandInvalid):
-            await shop.client.propose(encode_envelope(Delivery("", None, command, 1, 1, [])))
+            await shop.client._propose(encode_envelope(Delivery("", None, command, 1, 1, [])), "", None)
         assert await shop.endings() == []
 
 

@@ -1,0 +1,41 @@
+"""The errors for a proposal that has reached the log, but has no result."""
+
+from __future__ import annotations
+
+from ...base.errors import (
+    CommandInvalid,
+    FencepostError,
+    OperationIdExpired,
+    OperationIdReused,
+    OutcomeUnknown,
+    ProposalAbandoned,
+    ProposalRejected,
+    ResultLost,
+)
+from .envelope import ApplyResult, Status
+
+IF_FORGOTTEN = "read the state before proposing it again, because its id may have been forgotten"
+"""The next step if a try has an unknown outcome, and the id has expired before the next try."""
+
+_REFUSALS: dict[int, type[FencepostError]] = {
+    Status.REUSED: OperationIdReused,
+    Status.EXPIRED: OperationIdExpired,
+    Status.INVALID: CommandInvalid,
+    Status.REJECTED: ProposalRejected,
+}
+
+
+def error_for(applied: ApplyResult) -> FencepostError:
+    """The error for any status but ``APPLIED``."""
+    if applied.status == Status.RESULT_LOST:
+        return ResultLost(f"applied at index {applied.index}, but {applied.reason}")
+    if applied.status == Status.ABANDONED:
+        return ProposalAbandoned(
+            f"nothing was changed, because apply raised {applied.reason}",
+            next_step="correct the proposal or the program, and use a new id",
+        )
+    return _REFUSALS.get(applied.status, OutcomeUnknown)(applied.reason)
+
+
+def undecodable(applied: ApplyResult, error: Exception) -> ResultLost:
+    return ResultLost(f"applied at index {applied.index}, but its result cannot be decoded: {error}")
