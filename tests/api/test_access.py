@@ -86,7 +86,7 @@ def test_submitter_can_use_only_the_resources_that_its_role_allows(world):
     assert shop.call("command.get", id="theirs").code == "PERMISSION_DENIED"
     assert shop.send(shop.handler.propose, [ProposeRequest(1, b"x")])[0].code == "PERMISSION_DENIED"
     assert shop.call("machine.proposal_rules").code == "PERMISSION_DENIED"
-    assert Caller(world, leader, "submit").call("machine.proposal_rules")["has_machine"]
+    assert Caller(world, leader, "submit").call("machine.proposal_rules")["has_machine"] is False
     assert shop.send(shop.handler.submit, [SubmitRequest(1, 1, b"x")])[0].code == "COMMAND_INVALID"
     probe = shop.call("status", probe=True)
     assert probe["leader"] == leader.name

@@ -98,7 +98,8 @@ class Proposer:
         name, unknown = proposal.operation_id, None
         retention = Retention(rules.ids, rules.result_bytes, rules.seconds) if name else None
         entry = first = encode_envelope(Envelope(name, retention, command))
-        fields = None if proposal.commands else _fields_of(type(proposal.value))
+        kind: type = type(proposal.value)
+        fields = _fields_of(kind) if proposal.commands is None else None
         dispensable = [IN_MODELS, *(fields.dispensable(command) if fields else ())]
         while True:
             try:

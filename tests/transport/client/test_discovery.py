@@ -105,9 +105,9 @@ async def test_a_lane_leaves_a_silent_leader_in_order_and_only_for_a_confirmed_s
 
 async def test_bad_proposal_is_refused_without_affecting_others():
     async with FakeNode() as node, client_of(node.address) as client:
-        proposals = map(client.propose, (b"a", bytes(64 << 20), "text", b"b"))
+        proposals = map(client.propose, (b"a", bytes(64 << 20), object(), b"b"))
         results = await asyncio.gather(*proposals, return_exceptions=True)
-        assert [type(each).__name__ for each in results] == ["Answer", "CommandInvalid", "CommandInvalid", "Answer"]
+        assert [type(each).__name__ for each in results] == ["Proposed", "CommandInvalid", "CommandInvalid", "Proposed"]
         assert node.proposals == [b"a", b"b"]
 
 
