@@ -470,6 +470,56 @@ class NotFound(ClientError):
     exit_code = 7
 
 
+class RecordsTruncated(NotFound):
+    """The record has been truncated. ``first`` is the first offset that the log still has."""
+
+    code = "RECORDS_TRUNCATED"
+    first: int
+
+    @classmethod
+    def at(cls, offset: int, first: int) -> RecordsTruncated:
+        error = cls(
+            f"record {offset} has been truncated; the first offset that is left is {first}",
+            next_step=f"go on from offset {first}, if you can do without the records before it",
+        )
+        error.first = first
+        return error
+
+
+class OffsetConflict(ClientError):
+    """The log's last offset is not the expected one, but ``last``. Nothing was appended."""
+
+    code = "OFFSET_CONFLICT"
+    outcome = Outcome.REFUSED
+    exit_code = 6
+    last: int
+
+    @classmethod
+    def at(cls, expected: int, last: int) -> OffsetConflict:
+        error = cls(
+            f"nothing was appended, because the log's last offset is {last}, and not {expected}",
+            next_step="read the newer records, and decide again",
+        )
+        error.last = last
+        return error
+
+
+class LogRewound(ClientError):
+    """The log does not have a record that the caller has passed, as after a restore. ``last`` is its last offset."""
+
+    code = "LOG_REWOUND"
+    outcome = Outcome.REFUSED
+    exit_code = 6
+    last: int
+
+    @classmethod
+    def at(cls, offset: int, last: int) -> LogRewound:
+        what = f"ends at offset {last}, before {offset}" if offset > last else f"has another record at offset {offset}"
+        error = cls(f"the log {what}; it may have been restored", next_step=f"fencepost explain {cls.code}")
+        error.last = last
+        return error
+
+
 class CommandInvalid(ClientError):
     """The command itself is malformed: not JSON, too large, a name missing."""
 

@@ -22,6 +22,7 @@ from ..api.handlers.members import MemberCalls
 from ..api.handlers.pauses import PauseCalls
 from ..api.handlers.queries import NodeQueries
 from ..api.handlers.readiness import readiness
+from ..api.handlers.records import RecordCalls
 from ..api.handlers.scopes import ScopeCalls
 from ..api.handlers.transfer import TransferCalls
 from ..api.router import CallRouter
@@ -29,6 +30,7 @@ from ..api.status import Check, Disk, Peer, RetentionWanted, Timing
 from ..base.errors import NotLeader
 from ..base.levels import SCOPES_LEVEL
 from ..base.logs import get_logger
+from ..base.principal import OPERATE, SUBMIT
 from ..base.token import FIRST_INCARNATION
 from ..leases.service.keeper import LeaseKeeper
 from ..leases.service.quorum import Quorum
@@ -216,7 +218,8 @@ class WiredNode:
         self.service = self._service(ports)
         has_machine = self.identity.has_machine
         self._guard = ProposalGuard(self.raft, self.handover, has_machine, self.transport.identities.has_machine)
-        self.gate = Gate(loop, self.service, self.router, self.lease_machine)
+        # A proposal can truncate a log, so those who may only append to one must use its own methods.
+        self.gate = Gate(loop, self.service, self.router, self.lease_machine, OPERATE if ports.records else SUBMIT)
         loop.observe(self.levels)
         loop.observe(instances)
         loop.observe(self.gate)
@@ -390,6 +393,8 @@ class WiredNode:
         self._records = CounterpartStore(self.directory, loop, self.machine, effects, self.levels, self.lease_machine)
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope", SCOPES_LEVEL))
         machine_versions = self.transport.identities.machine_versions
+        records = RecordCalls(loop, ports.records, address)
+        loop.observe(records)
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.drill)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
@@ -398,6 +403,7 @@ class WiredNode:
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
             rows,
+            records,
             DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
             RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),

@@ -122,6 +122,7 @@ class Server(ConfiguredNode):
             handlers=(self.reloader,),
             machine=extensions.machine,
             proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,
+            records=extensions.records,
             while_loading=while_loading,
         )
         self._ports, self.settings, self.directory = ports, settings, directory

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from ..api.handlers.records import Answer
 from ..api.status import Check, ConfigurationStatus, Tls
 from ..base.errors import AcknowledgedLost
 from ..outbox.dispatch.calls.runtime import EffectsRuntime
@@ -80,6 +81,8 @@ class Ports:
     """The application's state machine, if there is one. It may serve admin methods of its own."""
     proposals: ProposalApplier[Any, Any] | None
     """The part of that machine that applies proposals."""
+    records: Answer | None = None
+    """Answers the requests of clients, if that machine is a ``Log``."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""

@@ -40,11 +40,19 @@ from .audit import Audit
 class Gate(LoopObserver):
     """Checks credentials against the replicated access state. Used on the node's loop."""
 
-    def __init__(self, loop: RaftLoop, service: ClientService, router: CallRouter, leases: CoordinationMachine) -> None:
+    def __init__(
+        self,
+        loop: RaftLoop,
+        service: ClientService,
+        router: CallRouter,
+        leases: CoordinationMachine,
+        proposal_right: str,
+    ) -> None:
         self.loop = loop
         self.service = service
         self.router = router
         self.leases = leases
+        self.proposal_right = proposal_right
         self.audit = Audit(loop.event_loop)
         self.refusals: Counter[str] = Counter({Unauthenticated.code: 0, PermissionDenied.code: 0})
         self.on_change: Callable[[], None] | None = None
@@ -218,8 +226,8 @@ class Authorized:
         if not self._anonymous:
             if not self._admits(connection, requests):
                 return
-            if not self._principal.may(SUBMIT):
-                connection.answer([_refusal(each.request_id, self._denied("propose", SUBMIT)) for each in requests])
+            if not self._principal.may(right := self._gate.proposal_right):
+                connection.answer([_refusal(each.request_id, self._denied("propose", right)) for each in requests])
                 return
             if self._leads():
                 self._gate.audit.count(self._caller, "propose", "allowed", len(requests))

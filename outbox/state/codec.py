@@ -521,10 +521,10 @@ def check_sizes(command: Command) -> None:
     names = operation_id + resource + effect + lane if operation_id and resource and effect else ""
     # Fast path: if the four names together are short, printable ASCII, they need not be checked one by one.
     if not (0 < len(names) <= NAME_BYTES_MAX and names.isascii() and names.isprintable()):
-        _check_name("operation id", operation_id, OPERATION_ID_BYTES_MAX, required=True)
-        _check_name("resource", resource, NAME_BYTES_MAX, required=True)
-        _check_name("effect", effect, NAME_BYTES_MAX, required=True)
-        _check_name("lane", lane, LANE_BYTES_MAX, required=False)
+        check_name("operation id", operation_id, OPERATION_ID_BYTES_MAX, required=True)
+        check_name("resource", resource, NAME_BYTES_MAX, required=True)
+        check_name("effect", effect, NAME_BYTES_MAX, required=True)
+        check_name("lane", lane, LANE_BYTES_MAX, required=False)
     if FOLLOW_UP_PREFIX in operation_id and is_follow_up_id(operation_id):
         raise CommandInvalid(f"operation id {operation_id!r} has the form that is reserved for follow-ups")
     if len(payload) > PAYLOAD_BYTES_MAX:
@@ -541,10 +541,10 @@ def check_sizes(command: Command) -> None:
 
 def check_note(note: str) -> None:
     """Raise :class:`CommandInvalid` unless an operator's note can be printed and is not too long."""
-    _check_name("note", note, NOTE_BYTES_MAX, required=False)
+    check_name("note", note, NOTE_BYTES_MAX, required=False)
 
 
-def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
+def check_name(what: str, value: str, limit: int, *, required: bool) -> None:
     if required and not value:
         raise CommandInvalid(f"{what} is empty")
     # This check comes first because it rejects lone surrogates, which encode() below would raise on.

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from ...api.handlers.records import Answer
 from ...base.errors import ConfigurationError
 from ...outbox.dispatch.calls.runtime import EffectsRuntime, LoopRuntime
 from ...outbox.dispatch.definition import Definition
@@ -63,6 +64,8 @@ class Extensions:
 
     machine: Machine | StagingMachine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
+    records: Answer | None = None
+    """Answers the requests of clients, if that machine is a ``Log``."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
     revisions: Mapping[str, int] = field(default_factory=dict)
     """By resource, a number that rises when the program changes its definition."""

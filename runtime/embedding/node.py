@@ -44,6 +44,7 @@ from .hosts.memory.replay_guard import ReplayGuard
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from .hosts.memory.state import EmbeddedMachine
 from .hosts.staging import Staging
+from .log.log import Log
 from .machine_codecs import codecs_of
 from .protocols import AnyMachine, DiskStateMachine
 from .running_node import RunningNode, is_in_use_here
@@ -148,6 +149,7 @@ class Node(Generic[C, R]):
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
         self._user_machine = machine
+        self._log = machine if isinstance(machine, Log) else None
         self._use: MachineUse | None = None
         self._platform = Platform()
         self._runtime: Runtime = own_thread
@@ -191,6 +193,7 @@ class Node(Generic[C, R]):
         outbox = self._outbox
         extensions = Extensions(
             machine=Staging(self._host) if self._host else None,
+            records=None if self._log is None else self._log._answer_client,
             lease_reads=self._lease_reads,
             platform=self._platform,
             runtime=self._runtime,
@@ -217,6 +220,8 @@ class Node(Generic[C, R]):
                 self._before_start(running)
                 if in_memory and self._use:
                     ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner).start()
+                if self._log is not None and self._host is not None:
+                    self._log._run_on(self, running, self._host)
                 if outbox is not None:
                     outbox._bind(running.submissions)
                 await running.start(patience)

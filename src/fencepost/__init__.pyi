@@ -9,6 +9,7 @@ from .api.commands import (
     Transition as Transition,
 )
 from .api.members import Member as Member, Membership as Membership
+from .api.records import LogInfo as LogInfo
 from .api.status import Status as Status
 from .base.errors import (
     Busy as Busy,
@@ -25,6 +26,7 @@ from .base.errors import (
     HandshakeRefused as HandshakeRefused,
     LeadershipLost as LeadershipLost,
     LeaseLost as LeaseLost,
+    LogRewound as LogRewound,
     MachineTooOld as MachineTooOld,
     ModeRefused as ModeRefused,
     ModeUnsupported as ModeUnsupported,
@@ -33,12 +35,14 @@ from .base.errors import (
     NotCaughtUp as NotCaughtUp,
     NotFound as NotFound,
     NotLeader as NotLeader,
+    OffsetConflict as OffsetConflict,
     OperationIdExpired as OperationIdExpired,
     OperationIdReused as OperationIdReused,
     Outcome as Outcome,
     OutcomeUnknown as OutcomeUnknown,
     ProposalAbandoned as ProposalAbandoned,
     ProposalRejected as ProposalRejected,
+    RecordsTruncated as RecordsTruncated,
     ResourceUnavailable as ResourceUnavailable,
     ResultLost as ResultLost,
     ScopeHeld as ScopeHeld,
@@ -100,6 +104,7 @@ from .runtime.config.settings import TlsSettings as TlsSettings
 from .runtime.embedding.calls.enqueued_commands import EnqueuedCommand as EnqueuedCommand
 from .api.proposals.codec import Codec as Codec
 from .api.proposals.envelope import ProposalRetention as ProposalRetention, Retention as Retention
+from .runtime.embedding.log.log import Log as Log
 from .runtime.embedding.node import Node as Node
 from .runtime.embedding.protocols import (
     ApplyContext as ApplyContext,
@@ -128,6 +133,9 @@ from .transport.client.backup import Backup as Backup
 from .transport.client.command import Command as Command
 from .transport.client.holder import Leader as Leader
 from .transport.client.lease import LeaseState as LeaseState
+from .transport.client.log.client import LogClient as LogClient
+from .transport.client.log.reading import Record as Record
+from .transport.client.log.sync import SyncLog as SyncLog
 from .transport.client.proposed import Proposed as Proposed
 from .transport.client.sync import SyncClient as SyncClient
 from .transport.client.sync_holder import SyncLeader as SyncLeader

@@ -11,7 +11,8 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import IO, TYPE_CHECKING, Any
+from functools import cached_property
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from ...api.commands import (
@@ -41,10 +42,15 @@ from .search import PROBE
 
 if TYPE_CHECKING:
     from ...api.members import Member, Membership
+    from ...api.proposals.codec import Codec
     from ...api.reload import Reloaded
     from ...api.status import Status
     from ...outbox.status import Paused
     from .backup import Backup
+    from .log.client import LogClient
+    from .log.sending import Sender
+
+T = TypeVar("T")
 
 _UNDER_WAY = (CommandState.COMMITTED, CommandState.DISPATCHED, CommandState.RETRY_WAIT)
 _POLL_MIN_S, _POLL_MAX_S = 0.01, 0.25
@@ -252,6 +258,22 @@ class AdminClient:
     async def _decide(self, request: CommandRequest, timeout_s: Duration | None) -> CommandDecision:
         body: CommandDecision = to_wire(await self.ask(request, timeout_s=timeout_s))
         return body
+
+    def log(self, record_type: type[T] | Any = bytes, *, codec: Codec[T] | None = None) -> LogClient[T]:
+        """The records of a cluster whose state machine is a :class:`Log`. Give the type or codec that its nodes have.
+
+        Reading needs the role ``read``, appending and saving cursors ``submit``, and truncating ``operate``.
+        """
+        from .log.client import LogClient
+
+        return LogClient(self._log_sender, record_type, codec)
+
+    @cached_property
+    def _log_sender(self) -> Sender:
+        from ...api.records import is_stale
+        from .log.sending import Sender
+
+        return Sender(lambda each, left_s: self.ask(each, leader=not is_stale(each), timeout_s=left_s), self._timeout_s)
 
     async def ask(
         self,

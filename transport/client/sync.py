@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from itertools import chain
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar
 
 from ...api.commands import CommandSummary
 from ...base.errors import FencepostError
@@ -24,6 +24,10 @@ from .bulk import C
 from .listing import Listing
 from .requests import closed_error
 from .sync_holder import SyncLeader, lead_blocking
+
+if TYPE_CHECKING:
+    from ...api.proposals.codec import Codec
+    from .log.sync import SyncLog
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -122,6 +126,12 @@ class SyncClient:
     backup = _blocking(Client.backup)
     call = _blocking(Client.call)
     call_all = _blocking(Client.call_all)
+
+    def log(self, record_type: type[T] | Any = bytes, *, codec: Codec[T] | None = None) -> SyncLog[T]:
+        """As :meth:`Client.log`."""
+        from .log.sync import SyncLog
+
+        return SyncLog(self._client.log(record_type, codec=codec), self._wait_for)
 
     def lead(
         self,

@@ -1,0 +1,100 @@
+"""Serves the methods of a ``Log`` to callers outside its process, within bounds on the node's memory."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from ...base.errors import Busy, NotFound, NotLeader, OutcomeUnknown
+from ...base.replies import Reply
+from ...raft.core.events import Role, RoleChange
+from ...raft.node.calls import require_leader
+from ...raft.node.loop import RaftLoop
+from ...raft.node.observers import LoopObserver
+from ..method import Timed, serves
+from ..records import AppendRecords, DeleteCursor, GetLogInfo, ReadRecords, SaveCursor, TruncateRecords, is_stale
+
+CALLS_MAX = 8192
+"""The most calls that wait at once. Each follower that has caught up is one."""
+APPENDING_BYTES_MAX = 32 << 20
+
+Answer = Callable[[Timed[Any]], Awaitable[Any]]
+
+
+class RecordCalls(LoopObserver):
+    """Only the leader answers, except a stale read. Once it is deposed, it sends its callers on to its successor."""
+
+    def __init__(self, loop: RaftLoop, answer: Answer | None, leader_address: Callable[[str], str]) -> None:
+        """``answer`` is None if the node's state machine is not a ``Log``."""
+        self._loop, self._answer, self._leader_address = loop, answer, leader_address
+        self._calls: dict[asyncio.Task[None], tuple[Timed[Any], Reply[Any]]] = {}
+        self._appending_bytes = 0
+
+    @serves(AppendRecords)
+    def append(self, request: AppendRecords, reply: Reply[Any]) -> None:
+        self._begin(request, reply, size=sum(len(record) for each in request.appends for record in each.records))
+
+    @serves(ReadRecords)
+    def read(self, request: ReadRecords, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(GetLogInfo)
+    def info(self, request: GetLogInfo, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(TruncateRecords)
+    def truncate(self, request: TruncateRecords, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(SaveCursor)
+    def save_cursor(self, request: SaveCursor, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    @serves(DeleteCursor)
+    def delete_cursor(self, request: DeleteCursor, reply: Reply[Any]) -> None:
+        self._begin(request, reply)
+
+    def _begin(self, request: Timed[Any], reply: Reply[Any], *, size: int = 0) -> None:
+        if self._loop.stopped:
+            raise NotLeader("this node has stopped")
+        if not is_stale(request):
+            require_leader(self._loop, self._leader_address)
+        if self._answer is None:
+            raise NotFound(
+                "this cluster has no records, because its state machine is not a Log",
+                next_step="check the endpoints, or start the nodes with Node(settings, Log(path))",
+            )
+        if len(self._calls) >= CALLS_MAX or (size and self._appending_bytes >= APPENDING_BYTES_MAX):
+            raise Busy("too many calls of the log wait for this node", next_step="retry")
+
+        def ended(task: asyncio.Task[None]) -> None:
+            del self._calls[task]
+            self._appending_bytes -= size
+
+        task = self._loop.event_loop.create_task(_serve(self._answer, request, reply), name="fencepost-records")
+        task.add_done_callback(ended)
+        self._calls[task] = request, reply
+        self._appending_bytes += size
+
+    def role_changed(self, change: RoleChange) -> None:
+        if change.role is not Role.LEADER:
+            self._end("this node no longer leads", stale_too=False)
+
+    def stopped(self) -> None:
+        self._end("this node has stopped", stale_too=True)
+
+    def _end(self, why: str, *, stale_too: bool) -> None:
+        for task, (request, reply) in self._calls.items():
+            if stale_too or not is_stale(request):
+                task.cancel()
+                reply(None, OutcomeUnknown(why) if request.method.writes else NotLeader(why))
+
+
+async def _serve(answer: Answer, request: Timed[Any], reply: Reply[Any]) -> None:
+    try:
+        body = await answer(request)
+    except Exception as error:  # Every failure is for the caller. A cancellation is not an Exception, and passes.
+        reply(None, error)
+    else:
+        reply(body, None)

@@ -1,0 +1,1 @@
+"""``Log``: a ready state machine that keeps numbered records."""

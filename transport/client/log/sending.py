@@ -1,0 +1,157 @@
+"""Sends the requests of a log until they are answered. Every one of them is safe to repeat."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from itertools import count, islice
+from typing import Any
+
+from ....api.method import R, Timed
+from ....api.records import APPEND_RECORDS_MAX, Append, Appended, AppendRecords
+from ....base.errors import Busy, FencepostError, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown
+from ..uncertainty import after_unknown
+
+PASSING = (Busy, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown)
+"""The errors that a later try may not meet."""
+PAUSE_S = 0.05
+BATCH_BYTES_MAX = 1_040_000
+"""A batch becomes one proposal, whose limit is 1 MiB."""
+_APPEND_BYTES, _RECORD_BYTES = 20, 5
+"""The most that msgpack adds to each."""
+
+Ask = Callable[[Timed[Any], float], Awaitable[Any]]
+"""Makes one try of a request, within this many seconds."""
+
+
+class Sender:
+    """Any event loop may use it."""
+
+    def __init__(self, ask: Ask, timeout_s: float, entropy: Callable[[int], bytes] = os.urandom) -> None:
+        self._ask, self.timeout_s, self._entropy = ask, timeout_s, entropy
+        self._queues: dict[asyncio.AbstractEventLoop, _Queue] = {}
+        self._ids = 0, "", count()
+
+    async def ask(self, request: Timed[R], timeout_s: float) -> R:
+        now = asyncio.get_running_loop().time
+        deadline, unknown = now() + timeout_s, None
+        while True:
+            try:
+                reply: R = await self._ask(request, max(deadline - now(), 0.001))
+            except FencepostError as error:
+                if not isinstance(error, PASSING) or now() + 2 * PAUSE_S >= deadline:
+                    raise after_unknown(unknown, error)  # noqa: B904 - it stands for ``error``
+                unknown = error if isinstance(error, OutcomeUnknown) else unknown
+            else:
+                return reply
+            await asyncio.sleep(PAUSE_S)
+
+    def new_id(self) -> str:
+        """An id for an append that has none. Those of a process sort together, which makes them cheap to store."""
+        if (pid := os.getpid()) != self._ids[0]:
+            self._ids = pid, self._entropy(10).hex(), count()
+        _, prefix, numbers = self._ids
+        return f"{prefix}-{next(numbers):08x}"
+
+    def append(self, append: Append, timeout_s: float) -> asyncio.Future[Appended]:
+        loop = asyncio.get_running_loop()
+        if (queue := self._queues.get(loop)) is None:
+            queue = self._queues[loop] = _Queue(self._ask, loop, lambda: self._queues.pop(loop))
+        return queue.add(append, timeout_s)
+
+
+@dataclass(slots=True)
+class _Waiting:
+    append: Append
+    size: int
+    deadline: float
+    answer: asyncio.Future[Appended]
+    unknown: OutcomeUnknown | None = None
+    """Why an earlier try may have taken effect."""
+
+    def fail(self, error: FencepostError) -> None:
+        if self.answer.done():
+            return
+        if self.unknown is not None:
+            message = f"append {self.append.id} may have taken effect: {self.unknown.message}"
+            unknown = OutcomeUnknown(message, tried=self.unknown.tried, next_step="retry with the same id")
+            error = unknown if error is self.unknown else after_unknown(unknown, error)
+        self.answer.set_exception(error)
+
+
+class _Queue:
+    """The appends of one event loop. Only one batch is under way, so they take effect in the order of the calls.
+
+    Those that arrive meanwhile form the next batch. The queue ends, and calls ``ended``, as soon as it is empty.
+    """
+
+    def __init__(self, ask: Ask, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
+        self._ask, self._loop, self._ended = ask, loop, ended
+        self._waiting: deque[_Waiting] = deque()
+        self._busy_until = 0.0
+        self._task = loop.create_task(self._send_all(), name="fencepost-appends")
+
+    def add(self, append: Append, timeout_s: float) -> asyncio.Future[Appended]:
+        size = sum(map(len, append.records)) + _RECORD_BYTES * len(append.records) + 4 * len(append.id) + _APPEND_BYTES
+        waiting = _Waiting(append, size, self._loop.time() + timeout_s, self._loop.create_future())
+        self._waiting.append(waiting)
+        if waiting.deadline < self._busy_until:
+            self._loop.call_at(waiting.deadline, self._expire, waiting, self._busy_until)
+        return waiting.answer
+
+    def _expire(self, waiting: _Waiting, busy_until: float) -> None:
+        if self._busy_until == busy_until:  # Later tries end by this deadline themselves.
+            waiting.fail(Busy("not appended, because earlier appends still wait for the cluster", next_step="retry"))
+
+    async def _send_all(self) -> None:
+        try:
+            while batch := self._next_batch():
+                await self._send(batch)
+        except Exception as error:  # A fault of ours must not leave the callers waiting.
+            for each in self._waiting:
+                each.fail(FencepostError(f"appending raised {error!r}"))
+            raise
+        finally:
+            self._ended()
+            for each in self._waiting:
+                each.answer.cancel()
+
+    def _next_batch(self) -> list[_Waiting]:
+        self._waiting = deque(each for each in self._waiting if not each.answer.done())
+        size = records = fitting = 0
+        for each in self._waiting:
+            size, records = size + each.size, records + len(each.append.records)
+            if fitting and (size > BATCH_BYTES_MAX or records > APPEND_RECORDS_MAX):
+                break
+            fitting += 1
+        return list(islice(self._waiting, fitting))
+
+    async def _send(self, batch: list[_Waiting]) -> None:
+        now, request = self._loop.time, AppendRecords([each.append for each in batch])
+        self._busy_until = min(each.deadline for each in self._waiting)
+        try:
+            reply = await self._ask(request, max(self._busy_until - now(), 0.001))
+        except FencepostError as error:
+            self._busy_until = 0.0
+            for each in batch:
+                each.unknown = error if isinstance(error, OutcomeUnknown) else each.unknown
+                if not isinstance(error, PASSING):
+                    each.fail(error)
+            if isinstance(error, PASSING):
+                await asyncio.sleep(PAUSE_S)
+                self._end_overdue(error)
+        else:
+            self._busy_until = 0.0
+            for each, result in zip(batch, reply.results, strict=True):
+                if not each.answer.done():
+                    each.answer.set_result(result)
+
+    def _end_overdue(self, error: FencepostError) -> None:
+        """A try without time for an answer would only turn a certain failure into an unknown outcome."""
+        unsent = Busy(f"not appended, because earlier appends have no answer: {error.message}", next_step="retry")
+        for each in self._waiting:
+            if each.deadline <= self._loop.time() + PAUSE_S:
+                each.fail(unsent if isinstance(error, OutcomeUnknown) and each.unknown is None else error)
