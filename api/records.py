@@ -53,7 +53,7 @@ class AppendResults(Struct):
     results: list[Appended]
 
 
-@method("records.append", SUBMIT, writes=True)
+@method("records.append", SUBMIT, writes=True, while_halted=False)
 class AppendRecords(Timed[AppendResults]):
     """Make these appends in order. Each succeeds or fails by itself, and takes effect once under its id."""
 
@@ -113,7 +113,7 @@ class Truncated(Struct):
     first: int
 
 
-@method("records.truncate", OPERATE, audited=True, writes=True)
+@method("records.truncate", OPERATE, audited=True, writes=True, while_halted=False)
 class TruncateRecords(Timed[Truncated]):
     """Delete some of the records before an offset, oldest first. Repeat the call until `first` has reached it."""
 
@@ -127,7 +127,7 @@ class CursorSaved(Struct):
     last: int
 
 
-@method("cursor.save", SUBMIT, writes=True)
+@method("cursor.save", SUBMIT, writes=True, while_halted=False)
 class SaveCursor(Timed[CursorSaved]):
     """Move a cursor forward to `offset`, or with `rewind` also back. A `time_ns` must be that of the record."""
 
@@ -137,7 +137,7 @@ class SaveCursor(Timed[CursorSaved]):
     rewind: bool = False
 
 
-@method("cursor.delete", SUBMIT, audited=True, writes=True)
+@method("cursor.delete", SUBMIT, audited=True, writes=True, while_halted=False)
 class DeleteCursor(Timed[Empty]):
     """Delete a cursor, if it exists."""
 

@@ -477,7 +477,7 @@ class RecordsTruncated(NotFound):
     first: int
 
     @classmethod
-    def at(cls, offset: int, first: int) -> RecordsTruncated:
+    def _at(cls, offset: int, first: int) -> RecordsTruncated:
         error = cls(
             f"record {offset} has been truncated; the first offset that is left is {first}",
             next_step=f"go on from offset {first}, if you can do without the records before it",
@@ -495,7 +495,7 @@ class OffsetConflict(ClientError):
     last: int
 
     @classmethod
-    def at(cls, expected: int, last: int) -> OffsetConflict:
+    def _at(cls, expected: int, last: int) -> OffsetConflict:
         error = cls(
             f"nothing was appended, because the log's last offset is {last}, and not {expected}",
             next_step="read the newer records, and decide again",
@@ -513,7 +513,7 @@ class LogRewound(ClientError):
     last: int
 
     @classmethod
-    def at(cls, offset: int, last: int) -> LogRewound:
+    def _at(cls, offset: int, last: int) -> LogRewound:
         what = f"ends at offset {last}, before {offset}" if offset > last else f"has another record at offset {offset}"
         error = cls(f"the log {what}; it may have been restored", next_step=f"fencepost explain {cls.code}")
         error.last = last

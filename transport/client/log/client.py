@@ -82,7 +82,7 @@ class LogClient(Generic[T]):
         if result.status <= AppendStatus.REPLAYED:
             return result.offset
         if result.status == AppendStatus.CONFLICT:
-            raise OffsetConflict.at(expected or 0, result.offset)
+            raise OffsetConflict._at(expected or 0, result.offset)
         raise OperationIdReused(f"operation id {name!r} belongs to other records, up to offset {result.offset}")
 
     async def read(
@@ -136,7 +136,7 @@ class LogClient(Generic[T]):
         request = SaveCursor(_name("cursor", name), _number("the offset", offset), time_ns, bool(rewind))
         saved = await self._sender.ask(request, self._limit_s(timeout_s))
         if saved.offset is None:
-            raise LogRewound.at(offset, saved.last)
+            raise LogRewound._at(offset, saved.last)
         return saved.offset
 
     async def delete_cursor(self, name: str, *, timeout_s: Duration | None = None) -> None:

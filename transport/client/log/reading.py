@@ -55,10 +55,10 @@ class Range:
 
     def _continue_with(self, page: RecordPage) -> list[StoredRecord]:
         if page.start < page.first:
-            raise RecordsTruncated.at(page.start, page.first)
+            raise RecordsTruncated._at(page.start, page.first)
         # A restored log gives its lost offsets to new records. Those have later times, which is how they are noticed.
         if page.start > page.last + 1 or self._previous_ns not in (0, page.previous_ns):
-            raise LogRewound.at(page.start - 1, page.last)
+            raise LogRewound._at(page.start - 1, page.last)
         self._request.start = page.start + len(page.records)
         self._previous_ns = page.records[-1].time_ns if page.records else page.previous_ns
         return page.records
