@@ -161,19 +161,19 @@ class SnapshotsConfiguration:
     entries: int = setting(
         "entries",
         count(0, 1_000_000_000),
-        "take a snapshot after this many entries; 0 to disable",
+        "take a snapshot after this many entries; with 0, only `payload` counts",
         default=100_000,
     )
     payload_bytes: int = setting(
         "payload",
         size(0, 1 << 40),
-        'take a snapshot after this much entry data; "0B" to disable',
+        'take a snapshot after this much entry data; with "0B", only `entries` counts',
         default=64 << 20,
     )
     retained: int = setting(
         "retained",
         count(0, 1_000_000_000),
-        "entries kept after compaction, so that a lagging follower needs no snapshot",
+        "entries kept after compaction, up to `retained_payload`, so that a lagging follower needs no snapshot",
         default=10_000,
     )
     retained_payload_bytes: int = setting(

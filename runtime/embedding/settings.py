@@ -78,9 +78,14 @@ class NodeSettings:
     heartbeat_s: Duration = 0.1
     election_timeout_s: Duration = 1.0
     snapshot_entries: int = 100_000
-    """Take a snapshot and compact the log after this many entries; 0 to disable."""
+    """Take a snapshot and compact the log after this many entries. With 0, only ``snapshot_bytes`` counts."""
+    snapshot_bytes: int = 64 << 20
+    """Do the same after this much entry data. With 0, only ``snapshot_entries`` counts. If both are 0, the log grows
+    until something else causes a snapshot (docs/reference/pacing.md)."""
     retained_entries: int = 10_000
-    """Entries kept after compaction, for lagging followers."""
+    """Entries kept after compaction, for lagging followers, as far as they fit into ``retained_bytes``."""
+    retained_bytes: int = 64 << 20
+    """The most entry data that is kept after compaction; 0 for no limit."""
     segment_bytes: int = 64 << 20
     """Size at which a new log segment is started."""
     retention_s: Duration = RETENTION_NS / SECOND
@@ -124,7 +129,10 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
         ),
         storage=StorageConfiguration(segment_bytes=_count(settings.segment_bytes)),
         snapshots=SnapshotsConfiguration(
-            entries=_count(settings.snapshot_entries), retained=_count(settings.retained_entries)
+            entries=_count(settings.snapshot_entries),
+            payload_bytes=_count(settings.snapshot_bytes),
+            retained=_count(settings.retained_entries),
+            retained_payload_bytes=_count(settings.retained_bytes),
         ),
         outbox=OutboxConfiguration(
             retention_ns=duration_ns(settings.retention_s),
@@ -167,6 +175,10 @@ def _count(value: Any) -> Any:
     return int(min(value, sys.maxsize)) if isinstance(value, int | float) and not isinstance(value, bool) else value
 
 
+def _size(value: Any) -> str:
+    return f"{int(_count(value))}B"
+
+
 def _duration(value: Duration) -> str:
     if duration_ns(value) < 0:
         raise ValueError(f"{value} is negative")
@@ -190,8 +202,10 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "heartbeat_s": ("raft.heartbeat", _duration),
     "election_timeout_s": ("raft.election_timeout", _duration),
     "snapshot_entries": ("snapshots.entries", _count),
+    "snapshot_bytes": ("snapshots.payload", _size),
     "retained_entries": ("snapshots.retained", _count),
-    "segment_bytes": ("storage.segment", lambda size: f"{int(_count(size))}B"),
+    "retained_bytes": ("snapshots.retained_payload", _size),
+    "segment_bytes": ("storage.segment", _size),
     "retention_s": ("outbox.retention", _duration),
     "drain_timeout_s": ("outbox.drain_timeout", _duration),
     "retention_count": ("outbox.retention_count", _count),

@@ -17,12 +17,13 @@ from fencepost.base.errors import DirectoryEmpty
 from fencepost.base.settings import settings_of
 from fencepost.jepsen.cluster.local import free_port
 from fencepost.resources.registry import find_kind
-from fencepost.runtime.config.settings import SECTIONS
+from fencepost.runtime.config.settings import SECTIONS, SnapshotsConfiguration
 from fencepost.runtime.embedding.settings import _FILE_KEYS, configuration_of
 from fencepost.testing import Cluster
 from tests.waiting import eventually_async
 
-from .support import Add, counting
+from .disk.support import pass_time, simulated
+from .support import Add, Counters, counting
 
 SETTINGS = NodeSettings(cluster_id="c", node_id="n1", data_dir="d", peer="127.0.0.1:1", client="127.0.0.1:2")
 
@@ -57,10 +58,37 @@ def test_unsupported_but_workable_settings_warn(change):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["retention_count", "snapshot_entries", "retained_entries", "segment_bytes"])
+@pytest.mark.parametrize(
+    "name",
+    ["retention_count", "snapshot_entries", "snapshot_bytes", "retained_entries", "retained_bytes", "segment_bytes"],
+)
 async def test_infinity_means_no_limit(tmp_path, name):
     async with counting(tmp_path, **{name: math.inf}) as cluster:
         assert (await cluster.nodes[await cluster.leader()].propose(Add("a", 1))).result == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("limits", "has_snapshot", "is_compacted"),
+    [
+        ({"snapshot_bytes": 1 << 20, "retained_bytes": 1 << 20}, True, True),
+        ({"snapshot_bytes": 1 << 20, "retained_bytes": 0}, True, False),
+        ({"snapshot_bytes": 0, "retained_bytes": 1 << 20}, False, False),
+    ],
+)
+@simulated
+async def test_the_limits_in_bytes_decide_without_a_limit_of_entries(limits, has_snapshot, is_compacted):
+    async with Cluster(1, machine=Counters, snapshot_entries=0, **limits) as cluster:
+        node = cluster.nodes["n1"]
+        for _ in range(8):
+            await node.propose(Add("a" * 500_000, 1))
+        await pass_time(2)
+        raft = node._started.server.raft
+        assert (raft.snapshot is not None, raft.log.first_index > 1) == (has_snapshot, is_compacted)
+
+
+def test_the_limits_of_the_log_have_the_defaults_of_a_file():
+    assert configuration_of(SETTINGS).snapshots == SnapshotsConfiguration()
 
 
 def test_every_field_of_the_settings_is_validated():
