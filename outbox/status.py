@@ -173,6 +173,15 @@ class BacklogStatus(Struct, kw_only=True):
     warning: bool
 
 
+class ResourceActivation(NamedTuple):
+    """The part of a :class:`ResourceStatus` that decides a node's readiness. It is much cheaper to compute."""
+
+    activation: str
+    reloading: bool
+    required: bool
+    last_error: str
+
+
 class ResourceStatus(Struct, kw_only=True):
     kind: str
     guarantee: str

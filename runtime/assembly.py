@@ -47,7 +47,7 @@ from ..outbox.service.purging import DiskPurger
 from ..outbox.service.snapshot_pacing import SnapshotPacer
 from ..outbox.service.submissions import ClientService
 from ..outbox.state.on_end import MACHINE
-from ..outbox.status import Cause, ResourceStatus
+from ..outbox.status import Cause, ResourceActivation, ResourceStatus
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.level import KnownLevels
@@ -472,10 +472,10 @@ class WiredNode:
             for peer, link in self.transport.links().items()
         }
 
-    def readiness(self, resources: Mapping[str, ResourceStatus]) -> dict[str, Check]:
+    def readiness(self, resources: Mapping[str, ResourceStatus | ResourceActivation]) -> dict[str, Check]:
         """The readiness checks.
 
-        ``resources`` is the result of ``effects.status()``, which most callers already have.
+        ``resources`` is the result of ``effects.status()``, which most callers already have, or of ``activations()``.
         """
         draining, low = self.service.draining, self.log_store.status().low
         keeps_pace, shortage = self.gate.is_current(), self.directory.shortage.advice()

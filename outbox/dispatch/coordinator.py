@@ -27,7 +27,7 @@ from ..state.command_state import CommandState
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
 from ..state.record import CommandRecord
-from ..status import BlockedLanes, Paused, ResourceStatus
+from ..status import BlockedLanes, Paused, ResourceActivation, ResourceStatus
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .calls.runtime import EffectsRuntime, GuardedRuntime
@@ -268,6 +268,15 @@ class EffectsCoordinator(LoopObserver):
     def status(self) -> dict[str, ResourceStatus]:
         return {name: self._status(name, resource) for name, resource in self.resources.items()}
 
+    def activations(self) -> dict[str, ResourceActivation]:
+        return {name: self._activation(name) for name in self.resources}
+
+    def _activation(self, name: str) -> ResourceActivation:
+        required = self.managed[name].definition.activation.required
+        if session := self._tenure.session(name) if self._tenure else None:
+            return ResourceActivation(session.state.value, session.reloading, required, session.last_error)
+        return ResourceActivation(ActivationState.FOLLOWER.value, False, required, "")
+
     def _status(self, name: str, resource: Resource) -> ResourceStatus:
         counts, managed = self._machine.counts.get(name, {}), self.managed[name]
         session, token = self._tenure.session(name) if self._tenure else None, self.token
@@ -280,9 +289,7 @@ class EffectsCoordinator(LoopObserver):
             effects=sorted(managed.definition.effects),
             missing_effects=sorted(missing) or UNSET,
             warning=(session and str(capabilities(resource).status_warning)) or UNSET,
-            activation=(session.state if session else ActivationState.FOLLOWER).value,
-            reloading=session.reloading if session else False,
-            required=managed.definition.activation.required,
+            **self._activation(name)._asdict(),
             token=None if token is None else Token.of(token),
             pending=len(self._machine.pending.get(name, ())),
             scheduled=scheduled,
@@ -296,7 +303,6 @@ class EffectsCoordinator(LoopObserver):
             stale_refusals=self.stale_refusals[name],
             claim_refused=(session and session.claim_refused) or UNSET,
             fence_mode=seen_mode(resource),
-            last_error=session.last_error if session else "",
             health=session.health(self.now_ns()) if session else None,
             pause=self._context.pauses().get(name),
         )

@@ -512,7 +512,8 @@ class RaftState:
 
     def lease_bound(self) -> int:
         """The lease duration in nanoseconds: the shortest election timeout of this leader and its followers."""
-        promises = [progress.promise for progress in self.progress.values() if progress.promise]
+        # The copy lets other threads ask while the members change, as ``Leadership.holds`` does.
+        promises = [progress.promise for progress in self.progress.copy().values() if progress.promise]
         return min(self.options.election_timeout, *promises) if promises else self.options.election_timeout
 
     # -- timers and roles -------------------------------------------------------------------------

@@ -16,7 +16,6 @@ from ...api.cluster import TransferLeader
 from ...api.members import Member, Membership
 from ...api.proposals.codec import Codec, checked, fields_of
 from ...api.proposals.envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
-from ...api.status import MachineVersion
 from ...base.errors import ConfigurationError, OutcomeUnknown, TransportError
 from ...base.times import Duration, seconds
 from ...base.units import SECOND
@@ -499,31 +498,9 @@ class Node(Generic[C, R]):
 
     @property
     def status(self) -> NodeStatus:
-        """This node's current view of itself and the cluster."""
-        running = self._started
-        loop, stopped = running.server.loop, running.server.loop.stopped
-        raft = loop.raft
-        described = running.server.effects.status()
-        age_ns = None if stopped else loop.stale_read_age_ns()
-        machine = running.server.court.gate.status() if running.server.court else MachineVersion(1, 1, 1)
-        return NodeStatus(
-            node_id=raft.node_id,
-            role="stopped" if stopped else raft.role.value,
-            term=raft.current_term,
-            leader="" if stopped else raft.leader,
-            commit_index=raft.commit_index,
-            applied_index=loop.applier.last_applied,
-            age_s=None if age_ns is None else age_ns / 1e9,
-            voters=raft.configuration.voters,
-            learners=raft.configuration.learners,
-            resources={name: each.activation for name, each in described.items()},
-            ready=all(check.ok for check in running.server.readiness(described).values()),
-            incarnation=running.server.directory.incarnation,
-            removed=running.watch.removed,
-            snapshot_error=running.server.snapshots.error,
-            machine_version=machine.version,
-            version_held_back_by=machine.held_back_by,
-            version_needs_cluster_upgrade=machine.needs_cluster_upgrade,
-            stalled=loop.applier.stalled,
-            failure=failure.message if (failure := running.failure) else "",
-        )
+        """This node's current view of itself and the cluster. Any thread may read it.
+
+        Away from the node's event loop, it can be a tenth of a second old. If that loop is blocked, ``age_s`` goes on
+        growing, and ``ready`` is false after a second.
+        """
+        return self._started.status.read()

@@ -23,6 +23,7 @@ from .calls.reading import Reads
 from .calls.submitting import Submissions
 from .calls.wakeups import Watch
 from .hosts.interface import MachineHost, no_query
+from .status import StatusBoard
 
 SNAPSHOT_POLL_S = 0.02
 
@@ -78,6 +79,8 @@ class RunningNode:
         self.reads = Reads(self, timeout_s)
         self._guard: asyncio.Task[None] | None = None
         self.server.closers.append(self._end_submissions)
+        self.status = StatusBoard(server, self.watch)
+        server.loop.observe(self.status)
 
     async def start(self, patience: Patience) -> None:
         if self.server.staging is not None:  # A state that is refused must keep the node from joining its peers.
