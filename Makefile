@@ -113,6 +113,8 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.compare $(ARGS)
 	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
 	$(PY) -m benchmarks.embedded
+	$(PY) -m benchmarks.log
+	$(PY) -m benchmarks.store_size --log
 	$(PY) -m benchmarks.store
 	$(PY) -m benchmarks.machine_effects
 	$(PY) -m benchmarks.store_size

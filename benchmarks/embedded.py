@@ -94,11 +94,12 @@ async def measure_pysyncobj(callers: int, seconds: float) -> Rates:
     return {key: max(rates[key] for rates in modes) for key in modes[0]}
 
 
-async def measure_etcd(callers: int, seconds: float) -> Rates:
+async def measure_etcd(callers: int, seconds: float, operations: tuple[str, ...] = ("write", "read")) -> Rates:
     rates = {}
     with tempfile.TemporaryDirectory() as folder, etcd.running(Path(folder, "etcd"), len(VALUE)) as peer:
         members = {"leader": peer.leader, "follower": next(each for each in peer.members if each != peer.leader)}
-        for operation, call in (("write", peer.put), ("read", peer.get)):
+        for operation in operations:
+            call = peer.put if operation == "write" else peer.get
             for role, member in members.items():
                 requests = max(int(call(callers, callers * 10, member=member).rate * seconds), callers * 10)
                 shapes = (call(callers, requests, connections=shape, member=member) for shape in {1, callers})

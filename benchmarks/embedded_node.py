@@ -15,6 +15,7 @@ import sqlite3
 import sys
 import threading
 import time
+import uuid
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass
@@ -22,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fencepost import ApplyContext, FencepostError, Node, NodeSettings, Outbox, SqliteMachine
+from fencepost import ApplyContext, Client, FencepostError, Log, Node, NodeSettings, Outbox, SqliteMachine
 from fencepost.runtime.config.cluster_files import client_address
 
 VALUE = b"v" * 200
@@ -126,6 +127,22 @@ async def serve_store(variants: list[str], settings: NodeSettings) -> None:
         await obey(
             node, count_puts, write=write_among_bad_commands if raising else write, read=partial(read, node, get)
         )
+
+
+async def serve_log(variants: list[str], settings: NodeSettings) -> None:
+    """The variants are "rising" or "random" ids, and appends through a "client"."""
+
+    def write() -> Awaitable[int]:
+        name = f"payment-{settings.node_id}-{next(writes)}" if "rising" in variants else None
+        return appender.append(VALUE, id=uuid.uuid4() if "random" in variants else name)
+
+    def written(db: sqlite3.Connection) -> int:
+        return int(db.execute("SELECT count(*) FROM records").fetchone()[0])
+
+    log, writes = Log(f"{settings.data_dir}.db"), itertools.count(1)
+    async with Node(settings, log) as node, Client([settings.client]) as client:
+        appender = client.log() if "client" in variants else log
+        await obey(node, written, write=write)
 
 
 async def serve_effects(way: str, settings: NodeSettings, target: Path) -> None:
@@ -246,6 +263,8 @@ def main() -> None:
         asyncio.run(serve_register(settings))
     elif system.startswith("sqlite"):
         asyncio.run(serve_store(system.split("-")[1:], settings))
+    elif system.startswith("log"):
+        asyncio.run(serve_log(system.split("-")[1:], settings))
     elif system.startswith("effect-"):
         asyncio.run(serve_effects(system.removeprefix("effect-"), settings, Path(folder, "notes.db")))
     else:
