@@ -25,6 +25,7 @@ from typing import Any
 
 from fencepost import ApplyContext, Client, FencepostError, Log, Node, NodeSettings, Outbox, SqliteMachine
 from fencepost.runtime.config.cluster_files import client_address
+from fencepost.runtime.embedding.log.tables import records_from
 
 VALUE = b"v" * 200
 KEY = "k" * 16
@@ -137,7 +138,7 @@ async def serve_log(variants: list[str], settings: NodeSettings) -> None:
         return appender.append(VALUE, id=uuid.uuid4() if "random" in variants else name)
 
     def written(db: sqlite3.Connection) -> int:
-        return int(db.execute("SELECT count(*) FROM records").fetchone()[0])
+        return sum(record.data == VALUE for record in records_from(db, 1))
 
     log, writes = Log(f"{settings.data_dir}.db"), itertools.count(1)
     async with Node(settings, log) as node, Client([settings.client]) as client:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from ....api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage, StoredRecord
+from ....api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage
 from ....base.errors import StorageCorrupt
-from .tables import STEP_RECORDS, head_of, time_of
+from .tables import STEP_BYTES, STEP_RECORDS, head_of, records_from, time_of
 
 
 class Limits(NamedTuple):
@@ -23,12 +24,12 @@ def page_of(request: ReadRecords, db: Connection) -> RecordPage:
     page, size = RecordPage(head.first, head.last, start, time_of(db, head, start - 1), []), 0
     if start < head.first:
         return page
-    rows = db.execute("SELECT * FROM records WHERE offset >= ? ORDER BY offset", (start,))
+    records = records_from(db, start)
     for offset in range(start, min(head.last + 1, start + min(request.limit, PAGE_RECORDS))):
-        if (row := rows.fetchone()) is None or row[0] != offset:
+        if (record := next(records, None)) is None or record.offset != offset:
             raise StorageCorrupt(f"this node's log lacks record {offset}", next_step="read on another node")
-        page.records.append(StoredRecord(*row))
-        if (size := size + len(row[2])) >= PAGE_BYTES:
+        page.records.append(record)
+        if (size := size + len(record.data)) >= PAGE_BYTES:
             break
     return page
 
@@ -40,11 +41,13 @@ def info_of(db: Connection) -> LogInfo:
 
 def first_to_keep(limits: Limits, now_ns: int, db: Connection) -> int | None:
     """The offset before which to truncate next, or None if the log is within its limits."""
-    size, before = head_of(db).size_bytes, None
-    oldest = db.execute(f"SELECT offset, time_ns, length(data) FROM records ORDER BY offset LIMIT {STEP_RECORDS}")
-    for offset, time_ns, length in oldest:
-        is_old = limits.age_ns is not None and time_ns < now_ns - limits.age_ns
+    head, before = head_of(db), None
+    size = head.size_bytes
+    for record in islice(records_from(db, head.first), STEP_RECORDS):
+        is_old = limits.age_ns is not None and record.time_ns < now_ns - limits.age_ns
         if not (is_old or (limits.size_bytes is not None and size > limits.size_bytes)):
             break
-        size, before = size - length, offset + 1
+        size, before = size - len(record.data), record.offset + 1
+        if head.size_bytes - size >= STEP_BYTES:
+            break
     return before

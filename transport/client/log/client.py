@@ -11,7 +11,6 @@ from ....api.records import (
     APPEND_BYTES_MAX,
     APPEND_RECORDS_MAX,
     OFFSET_MAX,
-    Append,
     AppendStatus,
     DeleteCursor,
     GetLogInfo,
@@ -30,6 +29,8 @@ from .sending import Sender
 
 T = TypeVar("T")
 
+_STORED = AppendStatus.APPENDED, AppendStatus.REPLAYED
+
 
 class _Bytes:
     """Stores bytes as they are, so that every reader can use them without a codec."""
@@ -44,6 +45,9 @@ class _Bytes:
         return data
 
 
+_BYTES: Codec[Any] = _Bytes()
+
+
 class LogClient(Generic[T]):
     """The methods of a :class:`Log`. Outside the nodes, :meth:`Client.log` returns an object that has them too.
 
@@ -55,7 +59,7 @@ class LogClient(Generic[T]):
     def __init__(self, sender: Sender, record_type: Any, codec: Codec[T] | None) -> None:
         if codec is not None and record_type is not bytes:
             raise ConfigurationError("a log has both a type of record and a codec", next_step="give one of them")
-        own: Codec[Any] = _Bytes() if record_type is bytes else MsgpackCodec(record_type)
+        own: Codec[Any] = _BYTES if record_type is bytes else MsgpackCodec(record_type)
         self._sender, self._codec = sender, own if codec is None else codec
 
     async def append(
@@ -69,17 +73,17 @@ class LogClient(Generic[T]):
         Raises :class:`OffsetConflict`, :class:`OperationIdReused` if other records have the id, or
         :class:`CommandInvalid`, as for more than 5,000 records or a million bytes.
         """
-        codec = self._codec
-        encoded = [bytes(checked(codec, each, "record")) for each in records]
-        if not 0 < len(encoded) <= APPEND_RECORDS_MAX or sum(map(len, encoded)) > APPEND_BYTES_MAX:
+        codec, raw = self._codec, self._codec is _BYTES
+        encoded = [each if raw and type(each) is bytes else bytes(checked(codec, each, "record")) for each in records]
+        if (size := sum(map(len, encoded))) > APPEND_BYTES_MAX or not 0 < len(encoded) <= APPEND_RECORDS_MAX:
             raise CommandInvalid(
-                f"an append of {len(encoded)} records and {sum(map(len, encoded))} bytes; "
+                f"an append of {len(encoded)} records and {size} bytes; "
                 f"it must have 1 to {APPEND_RECORDS_MAX} records, and at most {APPEND_BYTES_MAX} bytes"
             )
-        name = self._sender.new_id() if id is None else _name("operation id", id_text(id))
-        append = Append(name, encoded, None if expected is None else _number("expected", expected))
-        result = await self._sender.append(append, self._limit_s(timeout_s))
-        if result.status <= AppendStatus.REPLAYED:
+        name = "" if id is None else _name("operation id", id if type(id) is str else id_text(id))
+        expected = None if expected is None else _number("expected", expected)
+        result = await self._sender.append(encoded, size, name, expected, self._limit_s(timeout_s))
+        if result.status in _STORED:
             return result.offset
         if result.status == AppendStatus.CONFLICT:
             raise OffsetConflict._at(expected or 0, result.offset)

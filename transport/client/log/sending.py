@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from itertools import count, islice
+from itertools import chain, count
 from typing import Any
 
 from ....api.method import R, Timed
-from ....api.records import APPEND_RECORDS_MAX, Append, Appended, AppendRecords
+from ....api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Append, Appended, AppendRecords
 from ....base.errors import Busy, FencepostError, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown
 from ..uncertainty import after_unknown
 
@@ -25,6 +24,7 @@ _APPEND_BYTES, _RECORD_BYTES = 20, 5
 
 Ask = Callable[[Timed[Any], float], Awaitable[Any]]
 """Makes one try of a request, within this many seconds."""
+_Answer = asyncio.Future[Appended]
 
 
 class Sender:
@@ -49,37 +49,62 @@ class Sender:
                 return reply
             await asyncio.sleep(PAUSE_S)
 
-    def new_id(self) -> str:
+    def append(self, records: list[bytes], size: int, name: str, expected: int | None, timeout_s: float) -> _Answer:
+        """``size`` is that of the records' data, and ``name`` is the id, or empty."""
+        loop = asyncio.get_running_loop()
+        if (queue := self._queues.get(loop)) is None:
+            queue = self._queues[loop] = _Queue(self._ask, loop, lambda: self._queues.pop(loop))
+        size, deadline, answer = size + _RECORD_BYTES * len(records), loop.time() + timeout_s, loop.create_future()
+        is_plain = not name and expected is None
+        if not (is_plain and queue.join_last(records, size, deadline, answer)):
+            append = Append(name or self._new_id(), records, expected)
+            size += 4 * len(append.id) + _APPEND_BYTES
+            queue.add(_Waiting(append, size, deadline, [(answer, len(records))], bool(name), is_plain))
+        return answer
+
+    def _new_id(self) -> str:
         """An id for an append that has none. Those of a process sort together, which makes them cheap to store."""
         if (pid := os.getpid()) != self._ids[0]:
             self._ids = pid, self._entropy(10).hex(), count()
         _, prefix, numbers = self._ids
         return f"{prefix}-{next(numbers):08x}"
 
-    def append(self, append: Append, timeout_s: float) -> asyncio.Future[Appended]:
-        loop = asyncio.get_running_loop()
-        if (queue := self._queues.get(loop)) is None:
-            queue = self._queues[loop] = _Queue(self._ask, loop, lambda: self._queues.pop(loop))
-        return queue.add(append, timeout_s)
-
 
 @dataclass(slots=True)
 class _Waiting:
+    """One append. Calls that have neither an id nor a condition may share it, which saves storing an id for each."""
+
     append: Append
     size: int
     deadline: float
-    answer: asyncio.Future[Appended]
+    answers: list[tuple[_Answer, int]]
+    """Each with the number of records up to its own last one. It is emptied once the append has ended."""
+    has_own_id: bool
+    is_open: bool
+    """Whether further calls may join."""
     unknown: OutcomeUnknown | None = None
     """Why an earlier try may have taken effect."""
 
+    def is_awaited(self) -> bool:
+        return any(not answer.done() for answer, _ in self.answers)
+
+    def succeed(self, result: Appended) -> None:
+        total, answers, self.answers = len(self.append.records), self.answers, []
+        for answer, end in answers:
+            if not answer.done():
+                answer.set_result(result if end == total else Appended(result.status, result.offset - total + end))
+
     def fail(self, error: FencepostError) -> None:
-        if self.answer.done():
-            return
         if self.unknown is not None:
-            message = f"append {self.append.id} may have taken effect: {self.unknown.message}"
-            unknown = OutcomeUnknown(message, tried=self.unknown.tried, next_step="retry with the same id")
+            what = f"append {self.append.id}" if self.has_own_id else "the append"
+            remedy = "retry with the same id" if self.has_own_id else "read the log before you append it again"
+            message = f"{what} may have taken effect: {self.unknown.message}"
+            unknown = OutcomeUnknown(message, tried=self.unknown.tried, next_step=remedy)
             error = unknown if error is self.unknown else after_unknown(unknown, error)
-        self.answer.set_exception(error)
+        self.is_open, answers, self.answers = False, self.answers, []
+        for answer, _ in answers:
+            if not answer.done():
+                answer.set_exception(error)
 
 
 class _Queue:
@@ -90,17 +115,26 @@ class _Queue:
 
     def __init__(self, ask: Ask, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
         self._ask, self._loop, self._ended = ask, loop, ended
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: list[_Waiting] = []
         self._busy_until = 0.0
         self._task = loop.create_task(self._send_all(), name="fencepost-appends")
 
-    def add(self, append: Append, timeout_s: float) -> asyncio.Future[Appended]:
-        size = sum(map(len, append.records)) + _RECORD_BYTES * len(append.records) + 4 * len(append.id) + _APPEND_BYTES
-        waiting = _Waiting(append, size, self._loop.time() + timeout_s, self._loop.create_future())
+    def add(self, waiting: _Waiting) -> None:
         self._waiting.append(waiting)
         if waiting.deadline < self._busy_until:
             self._loop.call_at(waiting.deadline, self._expire, waiting, self._busy_until)
-        return waiting.answer
+
+    def join_last(self, records: list[bytes], size: int, deadline: float, answer: _Answer) -> bool:
+        """Add the records to the newest append, if it is open, has room, and has almost the same deadline."""
+        if not (self._waiting and (last := self._waiting[-1]).is_open and 0 <= deadline - last.deadline < PAUSE_S):
+            return False
+        total = len(last.append.records) + len(records)
+        if total > APPEND_RECORDS_MAX or last.size + size > APPEND_BYTES_MAX:
+            return False
+        last.append.records.extend(records)
+        last.size += size
+        last.answers.append((answer, total))
+        return True
 
     def _expire(self, waiting: _Waiting, busy_until: float) -> None:
         if self._busy_until == busy_until:  # Later tries end by this deadline themselves.
@@ -116,18 +150,18 @@ class _Queue:
             raise
         finally:
             self._ended()
-            for each in self._waiting:
-                each.answer.cancel()
+            for answer, _ in chain.from_iterable(each.answers for each in self._waiting):
+                answer.cancel()
 
     def _next_batch(self) -> list[_Waiting]:
-        self._waiting = deque(each for each in self._waiting if not each.answer.done())
+        self._waiting = [each for each in self._waiting if each.answers and each.is_awaited()]
         size = records = fitting = 0
         for each in self._waiting:
             size, records = size + each.size, records + len(each.append.records)
             if fitting and (size > BATCH_BYTES_MAX or records > APPEND_RECORDS_MAX):
                 break
-            fitting += 1
-        return list(islice(self._waiting, fitting))
+            fitting, each.is_open = fitting + 1, False
+        return self._waiting[:fitting]
 
     async def _send(self, batch: list[_Waiting]) -> None:
         now, request = self._loop.time, AppendRecords([each.append for each in batch])
@@ -146,8 +180,7 @@ class _Queue:
         else:
             self._busy_until = 0.0
             for each, result in zip(batch, reply.results, strict=True):
-                if not each.answer.done():
-                    each.answer.set_result(result)
+                each.succeed(result)
 
     def _end_overdue(self, error: FencepostError) -> None:
         """A try without time for an answer would only turn a certain failure into an unknown outcome."""
