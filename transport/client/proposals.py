@@ -75,20 +75,20 @@ class Proposer:
     async def propose(self, proposal: Proposal, timeout_s: float) -> Proposed[Any]:
         timeout_s = min(timeout_s, TIMEOUT_S_MAX)
         deadline = self._now() + timeout_s
-        plain, refusal = _plain_bytes(proposal), None
+        plain, was_refused = _plain_bytes(proposal), False
         if plain is not None and not (self._rules and self._rules.has_machine) and not looks_like_entry(plain):
             try:
                 return Proposed(*await self._send(plain, "", timeout_s))
-            except CommandInvalid as error:
-                refusal = error
+            except CommandInvalid:
+                was_refused = True
         command, results = _encode(proposal, plain), _results_of(proposal)
         if self._now() >= self._fresh_until:
             await self._refresh(deadline, timeout_s)
         rules = self._rules
         if rules is None or not rules.has_machine:
-            if plain is not None and refusal is None:
-                return Proposed(*await self._send(plain, "", self._left_s(deadline)))
-            raise _too_old() if rules is None else refusal or _no_machine()
+            if plain is None or (rules is None and was_refused):
+                raise _too_old() if rules is None else _no_machine()
+            return Proposed(*await self._send(plain, "", self._left_s(deadline)))
         _require_codecs(proposal, rules)
         return await self._until_answered(proposal, command, results, rules, deadline)
 

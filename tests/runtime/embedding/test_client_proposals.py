@@ -109,6 +109,7 @@ async def test_bytes_are_not_lost_on_a_leader_that_lacks_the_machine_of_the_majo
                 await cluster.restart(name)
                 await pass_time(1)
             assert await cluster.leader() == "n3"
+            await client.identity()  # Now the client sends to the leader first.
             assert (await client.propose(b"x", **options)).result == b"x"
             await cluster.stop("n3")
 
