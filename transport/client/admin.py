@@ -29,7 +29,7 @@ from ...api.commands import (
 )
 from ...api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
 from ...base.backoff import backoff
-from ...base.errors import FencepostError, NoEndpoint, OutcomeUnknown
+from ...base.errors import FencepostError, NoEndpoint, NoLeader, OutcomeUnknown
 from ...base.times import Duration, moment_ns, seconds
 from ...base.values import suggested
 from ...outbox.requests import Wait
@@ -38,6 +38,7 @@ from .calls import RetryingCall, call_each
 from .command import id_text
 from .listing import Listing
 from .loops import Engines
+from .requests import no_endpoint
 from .search import PROBE
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ _POLL_MIN_S, _POLL_MAX_S = 0.01, 0.25
 class AdminClient:
     _engines: Engines
     _timeout_s: float
+    _unreachable_s: float | None
 
     def _limit_s(self, timeout_s: Duration | None) -> float:
         return self._timeout_s if timeout_s is None else seconds(timeout_s)
@@ -270,10 +272,19 @@ class AdminClient:
 
     @cached_property
     def _log_sender(self) -> Sender:
-        from ...api.records import is_stale
         from .log.sending import Sender
 
-        return Sender(lambda each, left_s: self.ask(each, leader=not is_stale(each), timeout_s=left_s), self._timeout_s)
+        return Sender(self._ask_of_log, self._timeout_s, unreachable_s=self._unreachable_s)
+
+    async def _ask_of_log(self, request: Timed[R], timeout_s: float) -> R:
+        from ...api.records import is_stale
+
+        try:
+            return await self.ask(request, leader=not is_stale(request), timeout_s=timeout_s)
+        except NoLeader:  # The last of several tries may have had no time to dial every endpoint again.
+            if (endpoints := self._engines.current().endpoints).any_up:
+                raise
+            raise no_endpoint(f"for {request.method.name}", endpoints) from None
 
     async def ask(
         self,

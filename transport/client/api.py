@@ -84,7 +84,7 @@ class Client(AdminClient):
             raise ConfigurationError("no endpoint given", next_step="--endpoints host:port[,host:port...]")
         self._timeout_s = seconds(timeout_s)
         connect_s, every_s = seconds(connect_timeout_s), seconds(sweep_s)
-        unreachable_s = None if unreachable_after_s is None else seconds(unreachable_after_s)
+        unreachable_s = self._unreachable_s = None if unreachable_after_s is None else seconds(unreachable_after_s)
         addresses, routes = list(endpoints), self._routes
         now_ns = time.monotonic_ns if clock is None else clock.monotonic_ns
 

@@ -67,7 +67,7 @@ class Log(SqliteMachine[Change, Any], LogClient[T]):
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
         SqliteMachine.__init__(self, path, schema=SCHEMA, apply=apply)
-        LogClient.__init__(self, Sender(self._ask, TIMEOUT_S, self._entropy), record_type, codec)
+        LogClient.__init__(self, Sender(self._ask, TIMEOUT_S, entropy=self._entropy), record_type, codec)
         self._limits = Limits(None if max_age is None else duration_ns(max_age), max_bytes)
         for name, limit in dict[str, object](max_age=self._limits.age_ns, max_bytes=max_bytes).items():
             if limit is not None and not (isinstance(limit, int | float) and limit > 0):

@@ -74,7 +74,9 @@ class LogClient(Generic[T]):
         :class:`CommandInvalid`, as for more than 5,000 records or a million bytes.
         """
         codec, raw = self._codec, self._codec is _BYTES
-        encoded = [each if raw and type(each) is bytes else bytes(checked(codec, each, "record")) for each in records]
+        encoded: list[Any] = [
+            each if raw and type(each) is bytes else bytes(checked(codec, each, "record")) for each in records
+        ]
         if (size := sum(map(len, encoded))) > APPEND_BYTES_MAX or not 0 < len(encoded) <= APPEND_RECORDS_MAX:
             raise CommandInvalid(
                 f"an append of {len(encoded)} records and {size} bytes; "

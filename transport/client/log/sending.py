@@ -30,36 +30,51 @@ _Answer = asyncio.Future[Appended]
 class Sender:
     """Any event loop may use it."""
 
-    def __init__(self, ask: Ask, timeout_s: float, entropy: Callable[[int], bytes] = os.urandom) -> None:
-        self._ask, self.timeout_s, self._entropy = ask, timeout_s, entropy
+    def __init__(
+        self,
+        ask: Ask,
+        timeout_s: float,
+        *,
+        unreachable_s: float | None = None,
+        entropy: Callable[[int], bytes] = os.urandom,
+    ) -> None:
+        """A request that is older than ``unreachable_s`` is not repeated after it has reached no endpoint."""
+        self.try_once, self.timeout_s, self._unreachable_s, self._entropy = ask, timeout_s, unreachable_s, entropy
         self._queues: dict[asyncio.AbstractEventLoop, _Queue] = {}
         self._ids = 0, "", count()
 
     async def ask(self, request: Timed[R], timeout_s: float) -> R:
         now = asyncio.get_running_loop().time
-        deadline, unknown = now() + timeout_s, None
+        began, deadline, unknown = now(), now() + timeout_s, None
         while True:
             try:
-                reply: R = await self._ask(request, max(deadline - now(), 0.001))
+                reply: R = await self.try_once(request, max(deadline - now(), 0.001))
             except FencepostError as error:
-                if not isinstance(error, PASSING) or now() + 2 * PAUSE_S >= deadline:
+                if not self.repeats(error, now() - began) or now() + 2 * PAUSE_S >= deadline:
                     raise after_unknown(unknown, error)  # noqa: B904 - it stands for ``error``
                 unknown = error if isinstance(error, OutcomeUnknown) else unknown
             else:
                 return reply
             await asyncio.sleep(PAUSE_S)
 
+    def repeats(self, error: FencepostError, age_s: float) -> bool:
+        if isinstance(error, NoEndpoint) and self._unreachable_s is not None:
+            return age_s < self._unreachable_s
+        return isinstance(error, PASSING)
+
     def append(self, records: list[bytes], size: int, name: str, expected: int | None, timeout_s: float) -> _Answer:
         """``size`` is that of the records' data, and ``name`` is the id, or empty."""
         loop = asyncio.get_running_loop()
         if (queue := self._queues.get(loop)) is None:
-            queue = self._queues[loop] = _Queue(self._ask, loop, lambda: self._queues.pop(loop))
+            queue = self._queues[loop] = _Queue(self, loop, lambda: self._queues.pop(loop))
         size, deadline, answer = size + _RECORD_BYTES * len(records), loop.time() + timeout_s, loop.create_future()
         is_plain = not name and expected is None
         if not (is_plain and queue.join_last(records, size, deadline, answer)):
             append = Append(name or self._new_id(), records, expected)
             size += 4 * len(append.id) + _APPEND_BYTES
-            queue.add(_Waiting(append, size, deadline, [(answer, len(records))], bool(name), is_plain))
+            queue.add(
+                _Waiting(append, size, deadline - timeout_s, deadline, [(answer, len(records))], bool(name), is_plain)
+            )
         return answer
 
     def _new_id(self) -> str:
@@ -76,6 +91,7 @@ class _Waiting:
 
     append: Append
     size: int
+    began: float
     deadline: float
     answers: list[tuple[_Answer, int]]
     """Each with the number of records up to its own last one. It is emptied once the append has ended."""
@@ -113,8 +129,8 @@ class _Queue:
     Those that arrive meanwhile form the next batch. The queue ends, and calls ``ended``, as soon as it is empty.
     """
 
-    def __init__(self, ask: Ask, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
-        self._ask, self._loop, self._ended = ask, loop, ended
+    def __init__(self, sender: Sender, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
+        self._sender, self._loop, self._ended = sender, loop, ended
         self._waiting: list[_Waiting] = []
         self._busy_until = 0.0
         self._task = loop.create_task(self._send_all(), name="fencepost-appends")
@@ -167,12 +183,12 @@ class _Queue:
         now, request = self._loop.time, AppendRecords([each.append for each in batch])
         self._busy_until = min(each.deadline for each in self._waiting)
         try:
-            reply = await self._ask(request, max(self._busy_until - now(), 0.001))
+            reply = await self._sender.try_once(request, max(self._busy_until - now(), 0.001))
         except FencepostError as error:
             self._busy_until = 0.0
             for each in batch:
                 each.unknown = error if isinstance(error, OutcomeUnknown) else each.unknown
-                if not isinstance(error, PASSING):
+                if not self._sender.repeats(error, now() - each.began):
                     each.fail(error)
             if isinstance(error, PASSING):
                 await asyncio.sleep(PAUSE_S)
