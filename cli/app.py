@@ -249,9 +249,13 @@ def subcommand(
 class FencepostGroup(_Documented, click.Group):
     """A group that imports each subcommand on first use, to keep start-up fast."""
 
-    def __init__(self, *arguments: Any, lazy: Subcommands | None = None, **keywords: Any) -> None:
+    def __init__(
+        self, *arguments: Any, lazy: Subcommands | None = None, mistaken_for: Subcommands | None = None, **keywords: Any
+    ) -> None:
+        """``mistaken_for`` has the groups whose subcommands a user may look for in this one."""
         super().__init__(*arguments, **keywords)
         self.lazy = dict(lazy or {})
+        self._mistaken_for = dict(mistaken_for or {})
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.lazy)
@@ -291,7 +295,8 @@ class FencepostGroup(_Documented, click.Group):
 
     def _suggestion(self, word: str) -> str:
         """Suggest the groups that have a subcommand ``word``, or else a similar name."""
-        groups = [name for name, each in self.lazy.items() if isinstance(each, FencepostGroup) and word in each.lazy]
+        near = self.lazy | self._mistaken_for
+        groups = [name for name, each in near.items() if isinstance(each, FencepostGroup) and word in each.lazy]
         if not groups:
             return did_you_mean(word, self.lazy)
         return "; did you mean " + " or ".join(f"'{group} {word}'" for group in groups) + "?"
@@ -479,6 +484,13 @@ def typed_arguments() -> list[str]:
     return list(click.get_current_context().meta[_ARGUMENTS])
 
 
+def typed_again(*more: str) -> str:
+    """The command line of this run with further options, for a message to suggest."""
+    typed = typed_arguments()
+    end = typed.index("--") if "--" in typed else len(typed)
+    return shlex.join(["fencepost", *typed[:end], *more, *typed[end:]])
+
+
 def at_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty()
 
@@ -489,11 +501,8 @@ def confirm(action: str, *, cluster_id: str = "") -> None:
     Raises Abort on "no", and UsageProblem without a terminal. Call it outside :func:`run_async`, whose signal
     handlers cannot interrupt a prompt.
     """
-    typed = typed_arguments()
     if not at_terminal():
-        end = typed.index("--") if "--" in typed else len(typed)
-        again = shlex.join(["fencepost", *typed[:end], "--yes", *typed[end:]])
-        raise UsageProblem(f'"{action}" has to be confirmed; nothing was changed', next_step=again)
+        raise UsageProblem(f'"{action}" has to be confirmed; nothing was changed', next_step=typed_again("--yes"))
     if not cluster_id:
         click.confirm(f"{action}?", err=True, abort=True)
         return

@@ -7,12 +7,13 @@ result is JSON, so that both streams can be read by a program.
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import IO, Any
@@ -90,7 +91,7 @@ class Renderer:
         """
         found = list(getattr(body, rows) if isinstance(body, Struct) else body[rows]) if rows else [body]
         if self.format == "json":
-            self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **to_wire(body)}, indent=2))
+            self._out("\n".join(map(_json_escaped, dumps(_document(kind, body), indent=2).split("\n"))))
         elif self.format != "table":
             self._has_header = False
             self.follow(kind.removesuffix("List") if rows else kind, found, columns)
@@ -112,7 +113,7 @@ class Renderer:
 
     def stream(self, kind: str, row: Document) -> None:
         """Print one JSON line."""
-        self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **to_wire(row)}))
+        self._out(_json_line(_document(kind, row)))
 
     def follow(self, kind: str, rows: Sequence[Document], columns: Columns) -> None:
         """Print further rows of a stream. Both JSON formats get one document per line."""
@@ -121,11 +122,41 @@ class Renderer:
             self._has_header = True
             header = self._row([column.title.upper() for column in resolved])
             self._out(header.lower().replace(" ", "_") if self.format == "tsv" else self.style(header, "1"))
-        for row in rows:
-            if self.machine:
-                self.stream(kind, row)
-            else:
-                self._out(self._row([column.read(row) for column in resolved]))
+        if self.machine:
+            lines = [_json_line(_document(kind, row)) for row in rows]
+        else:
+            lines = [self._row([column.read(row) for column in resolved]) for row in rows]
+        if lines:
+            self._out("\n".join(lines))
+
+    @contextmanager
+    def listing(self, kind: str, columns: Columns) -> Iterator[Callable[[Sequence[Document]], None]]:
+        """Yields a function that prints further rows of a list, which may be too long to keep in memory.
+
+        With the format ``json`` they form one document, as in :meth:`show`. After an error it stays incomplete.
+        """
+        opening, begun = dumps(_document(f"{kind}List", {"items": []})).removesuffix("]}"), False
+
+        def add(rows: Sequence[Document]) -> None:
+            nonlocal begun
+            if self.format != "json":
+                self.follow(kind, rows, columns)
+            elif rows:
+                items = ",".join(f"\n  {_json_line(to_wire(row))}" for row in rows)
+                self._out(("," if begun else opening) + items, end="")
+                begun = True
+
+        yield add
+        if self.format == "json":
+            self._out("\n]}" if begun else opening + "]}")
+
+    def raw(self, lines: Sequence[bytes]) -> None:
+        """Print each as a line, whatever the format. The bytes are unchanged, unless stdout is a terminal."""
+        if sys.stdout.isatty():
+            self._out("".join(_escaped(each.decode(errors="backslashreplace")) + "\n" for each in lines), end="")
+            return
+        with self._flushed():
+            sys.stdout.buffer.write(b"".join(each + b"\n" for each in lines))
 
     def _row(self, cells: Sequence[Any]) -> str:
         if self.format == "tsv":
@@ -215,11 +246,16 @@ class Renderer:
     def _out(self, text: str, end: str = "\n") -> None:
         if self.closed:
             return
-        try:
+        with self._flushed():
             try:
                 sys.stdout.write(text + end)
             except UnicodeEncodeError:  # the locale is not UTF-8, so write JSON escapes
                 sys.stdout.write("".join(each if each.isascii() else json.dumps(each)[1:-1] for each in text) + end)
+
+    @contextmanager
+    def _flushed(self) -> Iterator[None]:
+        try:
+            yield
             sys.stdout.flush()
         except BrokenPipeError:
             self.closed = True
@@ -234,6 +270,13 @@ class Renderer:
 def drop_stdout() -> None:
     """Discard further output after a broken pipe."""
     sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 - lives as long as the process
+
+
+def buffer_stdout() -> None:
+    """Undo ``PYTHONUNBUFFERED``, with which a signal or a closing pipe cuts a long write short without an error."""
+    if isinstance(getattr(sys.stdout, "buffer", None), io.FileIO):
+        encoding, errors = sys.stdout.encoding, sys.stdout.errors
+        sys.stdout = open(sys.stdout.fileno(), "w", encoding=encoding, errors=errors, closefd=False)  # noqa: SIM115
 
 
 class Unfinished(OutcomeUnknown):
@@ -283,15 +326,32 @@ def _text(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, (dict, list)):
         value = dumps(value)
-    # Escape newlines and terminal control sequences.
-    return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], str(value))
+    return _escaped(str(value))
+
+
+def _escaped(text: str) -> str:
+    """Escape newlines and terminal control sequences."""
+    return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def _document(kind: str, body: Document) -> dict[str, Any]:
+    return {"apiVersion": API_VERSION, "kind": kind, **to_wire(body)}
+
+
+def _json_line(value: Any) -> str:
+    return _json_escaped(dumps(value))
+
+
+def _json_escaped(line: str) -> str:
+    """JSON itself escapes only the controls of ASCII, but terminals obey others too."""
+    return UNPRINTABLE.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
 
 
 def _tsv(value: Any) -> str:
     if value is None:
         return ""
     text = dumps(value) if isinstance(value, (dict, list, bool)) else str(value)
-    return text.replace("\\", "\\\\").replace("\t", "\\t").replace("\n", "\\n").replace("\r", "\\r")
+    return _escaped(text.replace("\\", "\\\\"))
 
 
 def _span(ns: int) -> str:

@@ -168,10 +168,35 @@ check = FencepostGroup(
     },
 )
 
+record = FencepostGroup(
+    "record",
+    help="Append, read and follow the records of a Log.",
+    examples=("fencepost record append paid", "fencepost record read --last 10"),
+    lazy={
+        "append": ("records.append:append", "Append records, or the lines of a file."),
+        "read": ("records.read:read", "Print a range of records."),
+        "follow": ("records.read:follow", "Print records, and wait for new ones."),
+        "info": ("records.manage:info", "Show the first and last offsets, and the size."),
+        "truncate": ("records.manage:truncate", "Delete the oldest records."),
+    },
+)
+
+cursor = FencepostGroup(
+    "cursor",
+    help="See and set how far the consumers of a Log have got.",
+    examples=("fencepost cursor list", "fencepost cursor set billing 0"),
+    lazy={
+        "list": ("records.manage:list_cursors", "List the cursors and their lag."),
+        "set": ("records.manage:set_cursor", "Create a cursor, or move it."),
+        "delete": ("records.manage:delete_cursor", "Delete a cursor."),
+    },
+)
+
 log = FencepostGroup(
     "log",
-    help="Inspect the log, on disk or on a node.",
+    help="Inspect the Raft log. For a Log, see `record`.",
     examples=("fencepost log tail", "fencepost log verify n1"),
+    mistaken_for={"record": record},
     lazy={
         "tail": ("cluster.log:tail", "Show the last entries of the log."),
         "get": ("cluster.log:get", "Show one entry of the log."),
@@ -232,6 +257,7 @@ debug = FencepostGroup(
             "command": command,
             "resource": resource,
         },
+        "Use a replicated log": {"record": record, "cursor": cursor},
         "See how a cluster is doing": {
             "status": ("health.status:status", "Show the nodes, the leader and the health of resources."),
             "check": check,

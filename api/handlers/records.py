@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ...base.errors import Busy, NotFound, NotLeader, OutcomeUnknown
+from ...base.errors import Busy, NotFound, NotLeader, Outcome, OutcomeUnknown, TransportError
 from ...base.replies import Reply
 from ...raft.core.events import Role, RoleChange
 from ...raft.node.calls import require_leader
@@ -94,6 +94,8 @@ class RecordCalls(LoopObserver):
 async def _serve(answer: Answer, request: Timed[Any], reply: Reply[Any]) -> None:
     try:
         body = await answer(request)
+    except TransportError as error:  # The node is closing, or was removed. Its caller must go on to another one.
+        reply(None, (OutcomeUnknown if error.outcome is Outcome.UNKNOWN else NotLeader)(error.message))
     except Exception as error:  # Every failure is for the caller. A cancellation is not an Exception, and passes.
         reply(None, error)
     else:

@@ -71,6 +71,8 @@ SPECIFIED = {
     "machine status", "machine dismiss", "machine upgrade", "machine keep", "machine import", "machine export",
     "machine shrink",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
+    "record append", "record read", "record follow", "record info", "record truncate",
+    "cursor list", "cursor set", "cursor delete",
 }  # fmt: skip
 
 
@@ -187,8 +189,8 @@ SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
     [
         each._replace(marks=[pytest.mark.endure]) if each.id in SIMULATING else each
         for each in COMMANDS
-        # test_leading.py and test_machine.py execute these on real nodes.
-        if each.id.split()[0] not in ("lead", "lock", "scope", "machine")
+        # test_leading.py, test_machine.py and test_records.py execute these on real nodes.
+        if each.id.split()[0] not in ("lead", "lock", "scope", "machine", "record", "cursor")
     ],
 )
 def test_help_opens_with_two_examples_that_work(

@@ -1,0 +1,64 @@
+"""Converts between the bytes of a record and what the command line takes and shows."""
+
+from __future__ import annotations
+
+import base64
+from contextlib import suppress
+from typing import Any
+
+import click
+from msgspec import DecodeError, msgpack
+
+from ....base.errors import CommandInvalid, FencepostError
+from ....base.values import ExactNumber, InvalidValue, parse, plain
+
+format_option = click.option(
+    "--format",
+    "format_",
+    type=click.Choice(["text", "msgpack", "base64"]),
+    default="text",
+    show_default=True,
+    help="text: the bytes as they are. msgpack: JSON here and msgpack in the log, for a log with a type of record. "
+    "base64: any bytes, as base64.",
+)
+
+
+def to_record(text: str, format_: str) -> bytes:
+    """Raises :class:`CommandInvalid`."""
+    try:
+        if format_ == "msgpack":
+            return msgpack.encode(_without_exact_numbers(parse(text, unique_keys=True)), order="deterministic")
+        if format_ == "base64":
+            return base64.b64decode("".join(text.split()), validate=True)
+        # Arguments and lines hold the bytes that are not UTF-8 as surrogates.
+        return text.encode(errors="surrogateescape")
+    except (ValueError, OverflowError) as error:
+        raise CommandInvalid(f"the data does not fit --format {format_}: {error}") from error
+
+
+def _without_exact_numbers(value: Any) -> Any:
+    """msgpack would silently store such a number as a string."""
+    if isinstance(value, ExactNumber):
+        raise InvalidValue(f"a float cannot hold {value}; round it, or write it as a string")
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            _without_exact_numbers(each)
+    return value
+
+
+def from_record(data: bytes, format_: str) -> tuple[str, Any]:
+    """The format that was used, and the value. A record that does not fit ``format_`` is given as base64."""
+    with suppress(ValueError, TypeError, DecodeError, RecursionError):
+        if format_ == "text":
+            return format_, data.decode()
+        if format_ == "msgpack":
+            return format_, plain(msgpack.decode(data))
+    return "base64", base64.b64encode(data).decode()
+
+
+def with_format_hint(error: FencepostError, format_: str) -> FencepostError:
+    """The node's remedy for a record of the wrong type is meant for Python programs."""
+    if isinstance(error, CommandInvalid) and "type of record" in error.message:
+        typed = "correct the record" if format_ == "msgpack" else "give JSON with --format msgpack"
+        error.next_step = f"{typed}, or the exact bytes with --format base64"
+    return error
