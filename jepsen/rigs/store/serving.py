@@ -28,8 +28,13 @@ def arguments() -> argparse.Namespace:
     return parser.parse_known_args()[0]  # The cluster also passes the words "node start".
 
 
-async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitable[Any]]) -> None:
-    """Run the node and answer requests until SIGTERM. Raises the error that stops the node."""
+async def serve(
+    node: Node[Any, Any],
+    port: int,
+    answer: Callable[[Any], Awaitable[Any]],
+    beside: Callable[[], Awaitable[None]] | None = None,
+) -> None:
+    """Run the node and ``beside``, and answer requests until SIGTERM. Raises the error that stops the node."""
     steps = structlog.processors
     structlog.configure([steps.add_log_level, steps.TimeStamper("iso"), steps.format_exc_info, steps.JSONRenderer()])
     # The default logger may write a line and its end separately, and a kill between them would join two lines.
@@ -51,7 +56,10 @@ async def serve(node: Node[Any, Any], port: int, answer: Callable[[Any], Awaitab
         async with node:
             with closing(await asyncio.start_server(respond, "127.0.0.1", port)):
                 ends = [asyncio.ensure_future(node.stopped()), asyncio.ensure_future(terminated.wait())]
-                done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                ends += [asyncio.ensure_future(beside())] if beside else []
+                done, pending = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                for each in pending:
+                    each.cancel()
                 await asyncio.gather(*done)
     except MachineTooOld as error:  # The story may have caused this, and each line of a traceback counts as an error.
         os.write(1, json.dumps({"event": TOO_OLD, "level": "error", "error": error.message}).encode() + b"\n")

@@ -41,6 +41,10 @@ class Socket(asyncio.Transport):
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self.protocol = cast(asyncio.Protocol, protocol)
 
+    def hold_until(self, time_ns: int) -> None:
+        """What is sent from now on arrives no earlier than this time of the agenda."""
+        self._arrives_ns = max(self._arrives_ns, time_ns)
+
     def _send(self, deliver: Callable[..., None], *arguments: object) -> None:
         now_ns = self._loop.agenda.now_ns
         self._arrives_ns = max(self._arrives_ns, now_ns + self._latency_ns())

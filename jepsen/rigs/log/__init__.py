@@ -1,0 +1,1 @@
+"""A ``Log`` under faults, in five real processes and in the simulation (``make log``)."""

@@ -1,0 +1,26 @@
+"""The program under test: a node with a ``Log``, and its users. It uses only public names."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Any
+
+from fencepost import Log, Node
+
+from ..store.serving import arguments, serve
+from .events import Journal
+from .users import Users
+
+PAUSE_S = 0.15
+
+
+def main() -> None:
+    asked = arguments()
+    log = Log(asked.state / "events.db")
+    users = Users(log, asked.config.stem, str(os.getpid()), Journal(asked.config.parent).write, PAUSE_S)
+
+    async def answer(_request: Any) -> None:
+        await users.end_appends()
+
+    asyncio.run(serve(Node(asked.config, log), asked.port, answer, beside=users.run))
