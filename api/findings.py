@@ -19,6 +19,8 @@ PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
 DESCRIPTORS_CHECK = "descriptors"
 """The readiness check that a node has only while it cannot open files."""
 _NEEDS_A_PERSON = ("node", Severity.ATTENTION)
+_ONLY_IN_REPORTS = frozenset({"replay-differs", "shrink-failed"})
+"""The causes whose facts a node reports to its peers, but does not have in its status."""
 
 
 def findings_of(status: Status) -> list[Finding]:
@@ -75,7 +77,7 @@ def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:
         _with_cause_of_silence(each, refused, {each.node_id for each in nodes})
         for each in known
         if each.subject != "node"
-        or each.cause in SEEN_BY_OTHERS
+        or each.cause in SEEN_BY_OTHERS | _ONLY_IN_REPORTS
         or not (is_complete or (each.name, each.cause) in renewed)
     ]
     return by_severity([*kept, *seen])

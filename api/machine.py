@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from ..base.principal import OPERATE, READ, SUBMIT
 from ..base.replies import Int64
-from ..outbox.health.facts import Rewrite
+from ..outbox.health.facts import ChangedResult, Rewrite
 from ..raft.reports import Consistency
 from .method import Query, QueryReply, Request, Timed, method
 from .status import MachineVersion
@@ -47,12 +47,16 @@ class AbandonedEntry(Struct):
 
 
 class MachineFindings(Struct):
-    """`abandoned` has the latest of the `abandoned_count` proposals. `split` is empty unless the replicas are split."""
+    """`abandoned` has the latest of the `abandoned_count` proposals. `split` is empty unless the replicas are split.
+
+    `changed_results` has the members whose replay of the log has given other results than the first ones.
+    """
 
     abandoned: list[AbandonedEntry]
     abandoned_count: int
     failed_migration: AbandonedEntry | None
     split: str
+    changed_results: dict[str, ChangedResult] = {}
 
 
 class Comparison(Struct):

@@ -20,6 +20,7 @@ from ..base.logs import get_logger
 from ..base.principal import Certificate
 from ..base.units import SECOND
 from ..outbox.dispatch.calls.runtime import LoopRuntime
+from ..outbox.health.facts import NodeFacts
 from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
@@ -38,7 +39,7 @@ from ..transport.peers.forwarding import ForwardingClient, PeerRoutes
 from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
-from .closing import Closing, close_part
+from .closing import Closing, Step, close_part
 from .config.configured_node import ConfiguredNode
 from .config.definitions import check_on_end, make_definitions, make_sources
 from .config.extensions import Extensions
@@ -47,6 +48,7 @@ from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
 from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
 from .embedding.hosts.disk.defaults import with_short_log
+from .embedding.replays.watch import ReplayWatch
 from .forwarding_watch import ForwardingWatch
 from .loading import Loaded, load
 from .machines import staging_of
@@ -60,6 +62,7 @@ class Server(ConfiguredNode):
     """The node that a configuration describes, as ``fencepost node`` and an embedding program run it."""
 
     transport: PeerTransport
+    replays: ReplayWatch | None = None
 
     def __init__(
         self,
@@ -73,7 +76,9 @@ class Server(ConfiguredNode):
         extensions = extensions or Extensions()
         configuration = self.configuration = extensions.with_sources(configuration)
         self._closed_resources: set[str] = set()
-        self.closing = Closing(self.drain, self._close)
+        self.closing = Closing(self._drain_and_finish, self._close)
+        self.last_steps: list[Step] = []
+        """What a planned stop does after the hand-over. Each step bounds its own time."""
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.is_removed: Callable[[], bool] = lambda: False
@@ -148,6 +153,9 @@ class Server(ConfiguredNode):
         configuration = self.configuration
         try:
             super().__init__(self._ports, self.settings, loaded)
+            if self.staging is not None:
+                self.replays = ReplayWatch(self.loop, self.staging, self.directory, self._ports.runner("results"))
+                self.loop.observe(self.replays)
             if self.tls is not None:
                 self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
                 self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
@@ -262,6 +270,11 @@ class Server(ConfiguredNode):
                 connection.finish("this node has stopped")
             self._withdrawing = asyncio.create_task(close_part("peer port", self.transport.close()))
 
+    def _own_facts(self) -> NodeFacts:
+        facts = super()._own_facts()
+        facts.changed_result = self.replays.difference if self.replays else None
+        return facts
+
     def _configuration_status(self) -> ConfigurationStatus:
         problem = self._listening.problems().get("peer", "")
         # If a peer has got through, a proxy or a tunnel leads to the port.
@@ -284,6 +297,11 @@ class Server(ConfiguredNode):
         """Return once the node is closed. With ``hand_over``, :meth:`drain` comes first. Safe to call twice."""
         await self.closing.run(drain=hand_over and not self.loop.stopped)
 
+    async def _drain_and_finish(self) -> None:
+        await self.drain()
+        for step in self.last_steps:
+            await step()
+
     async def _close(self) -> None:
         """Stop the Raft loop first, then connections, then effects, and the disk last. Each step has a timeout."""
         self.loop.stop()
@@ -303,6 +321,7 @@ class Server(ConfiguredNode):
             self.export.close,
             self.snapshots.close,
             self.entries.close,
+            *(() if self.replays is None else (self.replays.close,)),
             *(() if self.staging is None else (self.staging.host.close,)),
         ):
             await close_part(close.__qualname__, close())

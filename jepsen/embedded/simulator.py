@@ -31,8 +31,8 @@ T = TypeVar("T")
 
 _LATENCY_NS = (MILLISECOND // 10, MILLISECOND // 2)
 _SYNC_NS = (MILLISECOND // 2, 2 * MILLISECOND)
-_UNTIMED_THREADS = ("fencepost-loading", "fencepost-initial-state")
-"""These work only while a node starts or closes. Drawing delays for them would change the runs of users' seeds."""
+_UNTIMED_THREADS = ("fencepost-loading", "fencepost-initial-state", "fencepost-results")
+"""A running node never waits for these. Drawing delays for them would change the runs of users' seeds."""
 
 
 def simulate(main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Duration = 3600) -> T:

@@ -159,6 +159,13 @@ class Rewrite(Struct, frozen=True):
     reason: str = ""
 
 
+class ChangedResult(Struct, frozen=True):
+    """The first entry that a node has applied again with another outcome. `change` completes a sentence about it."""
+
+    entry: Int64
+    change: str
+
+
 class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     """What a node says of itself. Nodes send this to each other as a map, so the field names are part of the format."""
 
@@ -182,6 +189,7 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     tls_warnings: Sequence[str] = ()
     expires_soon: bool = False
     rewrite: Rewrite | None = None
+    changed_result: ChangedResult | None = None
     rivals: dict[str, str] = {}
     """The nodes of a second cluster of this id that dial this node, each with the reason."""
     priority: int = 0

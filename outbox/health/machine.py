@@ -12,6 +12,10 @@ _DISMISS = "fencepost machine dismiss"
 AFTER_FAILED_MIGRATION = (
     f"release a corrected migration; or correct the data with proposals, or roll the release back, and run:  {_DISMISS}"
 )
+EXPLAIN_REPLAY = "fencepost explain STATE_DIVERGED"
+AFTER_CHANGED_RESULT = (
+    f"go back to the release that gave the first results (see {EXPLAIN_REPLAY}), or accept the new ones:  {_DISMISS}"
+)
 
 
 def of_machine(facts: Facts) -> Iterator[Finding]:

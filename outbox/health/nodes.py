@@ -15,6 +15,7 @@ from ...base.settings import format_duration
 from ...raft.reports import Clocks
 from ..status import Finding, Severity
 from .facts import Facts, NodeFacts
+from .machine import AFTER_CHANGED_RESULT
 
 LAG_ENTRIES_MAX = 10_000
 RESTARTS_MAX = 2
@@ -146,6 +147,9 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if node.differs_from:
         message = f"its state differs from that of {', '.join(node.differs_from)}"
         yield found("diverged", message, "fencepost explain STATE_DIVERGED")
+    if changed := node.changed_result:
+        message = f"{node.node} has replayed its log with other results; first, entry {changed.entry} {changed.change}"
+        yield found("replay-differs", message, AFTER_CHANGED_RESULT)
     if node.out_of_descriptors:
         cause, _, remedy = node.out_of_descriptors.partition("; ")
         yield found("descriptors", f"{node.node} cannot open files: {cause}", remedy)

@@ -32,7 +32,7 @@ from .apply.machines import Applier, PreparedState
 from .apply.staging import Captured, Phase
 from .copies import Copies, Copy
 from .handle import LoopHandle
-from .runner import BlockingRunner, Completion
+from .runner import BlockingRunner, Completion, run_on
 
 _LOG = get_logger("fencepost.node")
 
@@ -111,6 +111,11 @@ class SnapshotKeeper:
             self.taken(label, None, captured)
         else:
             self.run(partial(self._write, label, captured.contents), partial(self._written, label, captured))
+
+    async def write_last(self, label: Snapshot, contents: Iterable[bytes]) -> None:
+        """Write a snapshot after the loop has stopped. The core does not hear of it, so the log is not compacted."""
+        if made := await run_on(self._runner, partial(self._write, label, contents)):
+            _LOG.info("snapshot_taken", last_index=made.last_index, bytes=made.size_bytes)
 
     def _write(self, label: Snapshot, contents: Iterable[bytes]) -> Snapshot | None:
         newest = self._store.newest()

@@ -39,6 +39,7 @@ from .hosts.disk.host import DiskHost
 from .hosts.disk.state import DiskState
 from .hosts.interface import MachineHost, no_query
 from .hosts.memory.host import MemoryHost
+from .hosts.memory.last_snapshot import LastSnapshot
 from .hosts.memory.replay_guard import ReplayGuard
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from .hosts.memory.state import EmbeddedMachine
@@ -218,7 +219,9 @@ class Node(Generic[C, R]):
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
                 if in_memory and self._use:
-                    ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner).start()
+                    guard = ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner)
+                    guard.start()
+                    LastSnapshot(self._user_machine, in_memory, self._use, running.server, guard, make_runner).start()
                 if self._log is not None and self._host is not None:
                     self._log._run_on(self, running, self._host)
                 if outbox is not None:
@@ -250,8 +253,8 @@ class Node(Generic[C, R]):
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
         election timeout. Plain handlers get the rest of their timeout, because the process could not exit before them,
-        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most. Pending calls fail with an
-        error that says whether they may have taken effect.
+        and all other effects get ``drain_timeout_s``. The rest, which includes a snapshot of a machine in memory, takes
+        a few seconds at most. Pending calls fail with an error that says whether they may have taken effect.
         """
         self._patience.stop.set()
         async with self._starting:  # A start that is in progress ends first.

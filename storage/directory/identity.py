@@ -10,6 +10,8 @@
     DIR/reserve      a file that is deleted to free space on a full disk
     DIR/snapshots/   snapshots and their volumes
     DIR/initial-state   how an embedded machine in memory began; optional, and unused once there is a snapshot
+    DIR/results      the first results of an embedded machine's proposals since the snapshot; optional
+    DIR/unapplied    which proposals before the snapshot of a planned stop have had no effect; optional
 
 The **instance id** is chosen at random when the directory is formatted. Peers remember it, so they notice if a node
 returns with a wiped disk. The ``identity`` file is renamed into place last: if it exists, formatting completed, and a
@@ -38,6 +40,7 @@ from ..shortage import Shortage
 from ..statefiles import TEMPORARY, read_optional, read_state, write_state
 from .formatting import (
     BOOT,
+    FIRST_RESULTS,
     FORMATTING,
     IDENTITY,
     INITIAL_STATE,
@@ -48,6 +51,7 @@ from .formatting import (
     RECOVERING,
     RESTORING,
     SNAPSHOTS,
+    UNAPPLIED,
     Identity,
     decode_identity,
     format_directory,
@@ -71,6 +75,8 @@ _OURS = frozenset(
         INSTANCES,
         INITIAL_STATE,
         MACHINE_STANDING,
+        FIRST_RESULTS,
+        UNAPPLIED,
         LOG,
         SNAPSHOTS,
         RESERVE,

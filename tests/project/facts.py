@@ -408,6 +408,12 @@ LIMITS = {
             "Not found",
         ),
         ("runtime.embedding.hosts.memory.preparing:ITEMS_MAX", "Items of a collection among them", "Not searched"),
+        ("runtime.embedding.hosts.memory.last_snapshot:TIMEOUT_S", "Snapshot at a planned stop", "The log is replayed"),
+        (
+            "runtime.embedding.replays.first_results:RESULT_BYTES_MAX",
+            "Result that a replay is compared with",
+            "Only whether it was applied",
+        ),
         ("runtime.embedding.hosts.disk.reads:THREADS_MAX", "Queries that run at once", "They wait"),
         ("runtime.embedding.hosts.disk.reads:STUCK_S", "Time that a query runs on without its caller", "A finding"),
         ("runtime.embedding.hosts.disk.reads:ORPHANS_MAX", "Such queries on one node", "No query begins; not ready"),

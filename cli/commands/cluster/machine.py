@@ -22,7 +22,7 @@ from ....api.machine import (
 from ....api.method import R, Request, to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
-from ....outbox.health.machine import AFTER_FAILED_MIGRATION
+from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION
 from ....transport.client.api import Client
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
@@ -41,7 +41,7 @@ def _ask(session: Session, request: Request[R]) -> R:
 @subcommand(
     examples=("fencepost machine status", "fencepost machine status -o json"),
     help="Show each member's program and the one that the cluster has admitted, what holds the version back, the "
-    "abandoned proposals, a failed migration, and whether the replicas differ.",
+    "abandoned proposals, a failed migration, whether the replicas differ, and whether a replay has changed results.",
 )
 def status(session: Session) -> None:
     body = _ask(session, GetMachine())
@@ -90,6 +90,8 @@ def _finding_lines(found: MachineFindings) -> Iterator[str]:
         yield f"failed migration to version {failed.version}: {failed.error}"
     if found.split:
         yield f"split: {found.split}"
+    for node, changed in found.changed_results.items():
+        yield f"replay on {node}: entry {changed.entry} {changed.change}"
 
 
 def _remedies(body: MachineStatus) -> Iterator[str]:
@@ -99,13 +101,15 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
         yield AFTER_FAILED_MIGRATION
     if body.findings.split:
         yield "make apply deterministic, then choose a state:  fencepost machine keep NODE"
+    if body.findings.changed_results:
+        yield AFTER_CHANGED_RESULT
 
 
 @subcommand(
     examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
     help="End the findings that 'machine status' shows. Abandoned proposals stay abandoned. A failed migration is "
     "tried again. Split replicas are compared again: a node that differs from a majority then takes a copy, and "
-    "without a majority the finding returns.",
+    "without a majority the finding returns. Results that a replay has changed stay changed.",
 )
 def dismiss(session: Session) -> None:
     found = _ask(session, DismissFindings())

@@ -125,7 +125,7 @@ class ProposalApplier(Generic[C, R]):
         self._takes_context = takes_context(machine)
         self.commands, self._decode = commands, decoder_of(commands)
         self.program = Program(machine, commands, results, policy)
-        self._results = results
+        self.results = results
         self.ids = Ids()
         self.applied = 0
         """Number of commands applied to the application's machine."""
@@ -386,7 +386,7 @@ class ProposalApplier(Generic[C, R]):
             self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
             names = encode_names(self.enqueued)
         try:
-            if type(data := self._results.encode(result)) is not bytes:
+            if type(data := self.results.encode(result)) is not bytes:
                 data = own_bytes(data)
         except Exception as error:  # The command is already applied and cannot be undone.
             if shortage_behind(error):

@@ -40,6 +40,8 @@ class Staging(LoopObserver):
         self.staged_index = 0
         self.reached_index = 0
         """The highest ``staged_index`` so far. That is lower only while the machine is rebuilt."""
+        self.last_proposal = 0
+        """The staged index after the last batch that had one of the machine's entries."""
         self.entry_ns: float = ENTRY_NS_MIN if host.keeps_files else 0
         self.failure: CannotApply | None = None
         """The entry that cannot be staged."""
@@ -213,7 +215,9 @@ class Staging(LoopObserver):
     def _take(self, entries: list[Entry], orders: Orders, batch: Batch) -> None:
         first, self.reached_index = self.reached_index + 1, batch.last_index
         self._entries += entries
-        self._results += batch.results
+        if batch.results:
+            self._results += batch.results
+            self.last_proposal = batch.last_index
         self._enqueued |= batch.enqueued
         self._versions |= batch.versions
         if batch.digest is not None:

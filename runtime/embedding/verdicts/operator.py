@@ -74,7 +74,7 @@ class MachineCalls:
         if record.pass_ns:
             comparison = Comparison(record.pass_ns, record.scan is not None, record.compared_index == record.pass_index)
         members = self._members(court)
-        versions, found = court.gate.status(), _findings(court)
+        versions, found = court.gate.status(), _findings(court, self.reports())
         return MachineStatus(self.cluster_id, program, versions, members, found, comparison, record.shrink_index)
 
     def _members(self, court: Court) -> list[MemberProgram]:
@@ -100,9 +100,10 @@ class MachineCalls:
     @serves(DismissFindings)
     def dismiss(self, request: DismissFindings, reply: Reply[MachineFindings]) -> None:
         court = self._leading_court()
-        found = _findings(court)
+        found = _findings(court, self.reports())
         # An entry that is abandoned meanwhile comes after these, and so its finding stays.
         indexes = [each.index for each in (*found.abandoned, found.failed_migration) if each]
+        indexes += [each.entry for each in found.changed_results.values()]
         if found.split:
             indexes.append(court.docket.record.split_index)
         self._record(court, Dismiss(max(indexes)) if indexes else None, request.limit_s, reply, found)
@@ -162,13 +163,14 @@ class MachineCalls:
         return self.loop.propose_internal(EntryKind.CLUSTER, (encode_change(verdict),), sink, (None,))
 
 
-def _findings(court: Court) -> MachineFindings:
+def _findings(court: Court, reports: Sequence[NodeFacts]) -> MachineFindings:
     record = court.docket.record
     failed, migration = record.failed_migration, None
     if failed and failed.version > court.gate.version:
         migration = AbandonedEntry(failed.index, failed.error or "it is listed in skip_entries", failed.version)
     abandoned = [AbandonedEntry(each.index, each.error) for each in record.abandoned]
-    return MachineFindings(abandoned, record.abandoned_count, migration, record.split)
+    changed = {each.node: each.changed_result for each in reports if each.changed_result}
+    return MachineFindings(abandoned, record.abandoned_count, migration, record.split, dict(sorted(changed.items())))
 
 
 def _unknown() -> FencepostError:

@@ -51,8 +51,6 @@ class Witness(LoopObserver):
         """A scan before this index may have seen the files before this process opened them."""
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
-        self.last_command = 0
-        """The staged index after the last batch that had one of the machine's entries."""
         self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
         """The last scan that this node has made, and where the next one would begin."""
         self._begin(loop.applier.last_applied)
@@ -130,8 +128,6 @@ class Witness(LoopObserver):
         self._inherited = max(self._inherited, batch.inherited)
         if batch.is_edited:
             self._edited_at = max(first, self._first_new)
-        if batch.results:
-            self.last_command = batch.last_index
         if batch.scanned is not None:
             self.next_scan = batch.scanned
         if not orders.rules and batch.results:
@@ -318,6 +314,10 @@ class Witness(LoopObserver):
             inherits=bool(marks) and next(iter(marks)) <= self._inherited,
             is_edited=self._is_edited(),
         )
+
+    @property
+    def last_command(self) -> int:
+        return self._staging.last_proposal
 
     def is_applied_alone(self) -> bool:
         return bool(self._unsettled) and self._unsettled[0][0] <= self._loop.applier.last_applied

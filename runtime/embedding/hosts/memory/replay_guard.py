@@ -75,6 +75,9 @@ class ReplayGuard:
         self._record = Record(server.directory.instance_id)
         self._replays = False
         self._watched: list[Entry] = []
+        self._looks_at_close = True
+        self.has_doubts = False
+        """Whether the log was replayed into another state than the initial one, so that proposals may count twice."""
 
     # -- the record ---------------------------------------------------------------------------------
 
@@ -109,8 +112,12 @@ class ReplayGuard:
         chunks = list(self._use.saved.chunks()) if is_small and self._use.saved else None
         self._record = replace(self._record, initial=self._started, chunks=chunks)
 
+    def leave_alone(self) -> None:
+        """Do not read the state at the close, because it is in a snapshot, or reading it takes too long."""
+        self._looks_at_close = False
+
     async def _close(self) -> None:
-        if self._adapter.has_snapshot or self._started is None:
+        if self._adapter.has_snapshot or self._started is None or not self._looks_at_close:
             return
         runner = self._make_runner()
         try:
@@ -149,6 +156,7 @@ class ReplayGuard:
             self._unverified("the data directory has no record of its initial state")
         elif now != record.initial:
             _LOG.warning("state_machine_not_initial", machine=self._name, next_step=_IF_KEPT)
+            self.has_doubts = True
             if record.keeps_state:
                 return self._watch(entry)
         return self._adapter.apply(entry)
@@ -194,6 +202,7 @@ class ReplayGuard:
                 _LOG.warning("state_machine_reset_failed", exc_info=error)
         now = self._fingerprint()
         if now is not None and now == self._record.initial:
+            self.has_doubts = False
             _LOG.warning("state_machine_reset", machine=self._name, reason="it kept its state, and the log is replayed")
         else:
             _LOG.error("state_machine_applies_twice", machine=self._name, next_step=_IF_KEPT)
