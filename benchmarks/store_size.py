@@ -1,11 +1,14 @@
-"""What the size of a ``SqliteMachine`` costs: restarts, memory, turns of the loop, and a new member.
+"""What the size of a ``SqliteMachine`` or a ``Log`` costs: restarts, memory, turns of the loop, and a new member.
 
-    python -m benchmarks.store_size [--megabytes 10,2000] [--restarts 5] [--ids] [--json FILE]
+    python -m benchmarks.store_size [--megabytes 10,2000] [--restarts 5] [--ids] [--log] [--json FILE]
 
 For each size, 64 callers fill three processes with default settings through the log, in rows of 4,000 bytes. A follower
 is then killed and started again, and timed from the start of its process to its first linearizable read. The sizes take
 turns at that, and their files stay in the page cache. Then a fourth node is added as a voter while 64 callers write
 with ids, and every node must have every put.
+
+With --log, each put is an append of 20 records of 200 bytes, with a random id. Before the fourth node is added, the
+leader reads single records at random offsets, linearizably.
 
 Memory is the highest peak of any process, and a turn is the most processor time that any loop took between two polls.
 Both cover all of these steps, and the scans of the rows that each start causes. The run needs Linux, and free space of
@@ -36,7 +39,8 @@ STEP_TIMEOUT_S = 1800
 
 
 class Nodes:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, kind: str) -> None:
+        self.kind = kind
         self.folder, self.addresses = folder, free_peer_addresses([*FOUNDERS, "n4"])
         self.running: dict[str, Process] = {}
         self.first_term = self.puts = 0
@@ -45,7 +49,7 @@ class Nodes:
 
     async def start(self, name: str) -> None:
         peers = json.dumps({each: self.addresses[each] for each in (*FOUNDERS, name)})
-        command = (sys.executable, "-m", "benchmarks.store_size_node", name, peers, str(self.folder))
+        command = (sys.executable, "-m", "benchmarks.store_size_node", self.kind, name, peers, str(self.folder))
         self.running[name] = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE)
 
     async def ask(self, name: str, *words: object) -> Any:
@@ -86,9 +90,10 @@ class Nodes:
         self.puts = await self.ask(leader, "fill", megabytes * 10**6, with_ids)
 
     async def join(self) -> dict[str, Any]:
+        reads_ms = await self.ask((await self.leader())[0], "reads")
         await self.start("n4")
         await self.ask("n4", "status")
-        joined = await self.ask((await self.leader())[0], "add", "n4", self.addresses["n4"])
+        joined = await self.ask((await self.leader())[0], "add", "n4", self.addresses["n4"]) | {"reads_ms": reads_ms}
         self.puts += joined["puts"]
         for name in self.running:
             if (found := await self.ask(name, "count")) != self.puts:
@@ -102,12 +107,12 @@ class Nodes:
             await self.kill(name)
 
 
-async def run(sizes: list[int], restarts: int, with_ids: bool) -> list[dict[str, Any]]:
+async def run(sizes: list[int], restarts: int, kind: str, with_ids: bool) -> list[dict[str, Any]]:
     async with AsyncExitStack() as stack:
         clusters = {}
         for megabytes in sizes:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fencepost-bench-"))
-            nodes = clusters[megabytes] = Nodes(Path(folder))
+            nodes = clusters[megabytes] = Nodes(Path(folder), kind)
             stack.push_async_callback(nodes.close)
             await nodes.fill(megabytes, with_ids)
         times = await alternate({size: nodes.restart_s for size, nodes in clusters.items()}, restarts)
@@ -129,6 +134,8 @@ def show(rows: list[dict[str, Any]]) -> None:
             f"second; the slowest took {row['slowest_put_s']:.2f} s\n"
             f"  elections after the first     {row['elections']}"
         )
+        if row["reads_ms"]:
+            print(f"  a read in each third          {', '.join(f'{each:.2f}' for each in row['reads_ms'])} ms")
 
 
 def main() -> None:
@@ -136,9 +143,11 @@ def main() -> None:
     parser.add_argument("--megabytes", default="10,2000", help="sizes of the state, comma-separated")
     parser.add_argument("--restarts", type=int, default=5)
     parser.add_argument("--ids", action="store_true", help="fill with ids, of which a start loads the last 100,000")
+    parser.add_argument("--log", action="store_true", help="measure a Log instead of the store")
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
-    rows = asyncio.run(run([int(size) for size in arguments.megabytes.split(",")], arguments.restarts, arguments.ids))
+    sizes, kind = [int(size) for size in arguments.megabytes.split(",")], "log" if arguments.log else "store"
+    rows = asyncio.run(run(sizes, arguments.restarts, kind, arguments.ids or arguments.log))
     show(rows)
     if arguments.json:
         arguments.json.write_text(json.dumps({"machine": machine(), "rows": rows}, indent=2) + "\n")

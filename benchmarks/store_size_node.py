@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import random
 import selectors
+import statistics
 import sys
 import time
 import uuid
@@ -14,10 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.embedded_node import KEY, VALUE, count_puts, get, settings_of, store
-from fencepost import Node
+from fencepost import Log, Node, NodeSettings
 
 CALLERS = 64
 ROW_BYTES = 4000
+READS = 300
 
 
 class TurnMeter(selectors.DefaultSelector):
@@ -33,55 +36,102 @@ class TurnMeter(selectors.DefaultSelector):
         return events
 
 
-async def fill(node: Node[Any, Any], size: int, with_ids: bool) -> int:
+class Store:
+    def __init__(self, settings: NodeSettings, path: Path) -> None:
+        self.node = Node(settings, store(path))
+
+    async def put(self, key: str, value: bytes, id: uuid.UUID | None) -> None:
+        await self.node.propose((key, value), id=id)
+
+    async def has_last_put(self) -> bool:
+        return await self.node.read(get) == VALUE
+
+    async def count(self) -> int:
+        return await self.node.read(count_puts, timeout_s=600)
+
+
+class Records:
+    """A put is one append. A long value is cut into records."""
+
+    def __init__(self, settings: NodeSettings, path: Path) -> None:
+        self._log = Log(path)
+        self.node = Node(settings, self._log)
+
+    async def put(self, key: str, value: bytes, id: uuid.UUID | None) -> None:
+        records = (value[at : at + len(VALUE)] for at in range(0, len(value), len(VALUE)))
+        await self._log.append(*records, id=id)
+
+    async def has_last_put(self) -> bool:
+        return [record.data for record in await self._log.read((await self._log.info()).last)] == [VALUE]
+
+    async def count(self) -> int:
+        return await self.node.read(lambda db: db.execute("SELECT count(*) FROM ids").fetchone()[0], timeout_s=600)
+
+    async def reads_ms(self) -> list[float]:
+        """The median time to read a record from each third of the log. The thirds take turns."""
+        third, times = (await self._log.info()).last // 3, [list[float]() for _ in range(3)]
+        for _ in range(READS):
+            for part, taken in enumerate(times):
+                offset, began = part * third + random.randint(1, third), time.perf_counter()
+                [record] = await self._log.read(offset, 1)
+                taken.append((time.perf_counter() - began) * 1e3)
+                if record.offset != offset:
+                    raise RuntimeError(f"a read at {offset} gave record {record.offset}")
+        return [statistics.median(each) for each in times]
+
+
+async def fill(state: Store | Records, size: int, with_ids: bool) -> int:
     async def caller() -> None:
         for number in numbers:
-            await node.propose((f"{number:016}", value), id=uuid.uuid4() if with_ids else None)
+            await state.put(f"{number:016}", value, uuid.uuid4() if with_ids else None)
 
     numbers, value = iter(range(size // ROW_BYTES)), os.urandom(ROW_BYTES)
     await asyncio.gather(*(caller() for _ in range(CALLERS)))
-    await node.propose((KEY, VALUE))
+    await state.put(KEY, VALUE, uuid.uuid4() if with_ids else None)
     return size // ROW_BYTES + 1
 
 
-async def add_under_writes(node: Node[Any, Any], name: str, address: str) -> dict[str, float]:
+async def add_under_writes(state: Store | Records, name: str, address: str) -> dict[str, float]:
     async def caller(key: str) -> None:
         while not joining.done():
             before = time.perf_counter()
-            await node.propose((key, VALUE), id=uuid.uuid4())
+            await state.put(key, VALUE, uuid.uuid4())
             figures["puts"] += 1
             figures["slowest_put_s"] = max(figures["slowest_put_s"], time.perf_counter() - before)
 
     began, figures = time.perf_counter(), {"puts": 0, "slowest_put_s": 0.0}
-    joining = asyncio.create_task(node.add_member(name, address, timeout_s=900))
+    joining = asyncio.create_task(state.node.add_member(name, address, timeout_s=900))
     await asyncio.gather(joining, *(caller(f"caller {number}") for number in range(CALLERS)))
     return figures | {"join_s": time.perf_counter() - began}
 
 
-async def serve(name: str, peers: dict[str, str], folder: Path, turns: TurnMeter) -> None:
+async def serve(kind: str, name: str, peers: dict[str, str], folder: Path, turns: TurnMeter) -> None:
     settings = replace(settings_of(name, peers.pop(name), peers, folder), join=name == "n4")
-    async with Node(settings, store(folder / f"{name}.db")) as node:
+    state = Records(settings, folder / f"{name}.db") if kind == "log" else Store(settings, folder / f"{name}.db")
+    async with state.node as node:
         while line := await asyncio.to_thread(sys.stdin.readline):
             answer: object
             match json.loads(line):
                 case ["status"]:
                     answer = {"leader": node.status.leader, "term": node.status.term, "turn_s": turns.longest_s}
                 case ["read"]:
-                    answer = await node.read(get) == VALUE
+                    answer = await state.has_last_put()
                 case ["count"]:
-                    answer = await node.read(count_puts, timeout_s=600)
+                    answer = await state.count()
+                case ["reads"]:
+                    answer = await state.reads_ms() if isinstance(state, Records) else []
                 case ["fill", size, with_ids]:
-                    answer = await fill(node, size, with_ids)
+                    answer = await fill(state, size, with_ids)
                 case ["add", new, address]:
-                    answer = await add_under_writes(node, new, address)
+                    answer = await add_under_writes(state, new, address)
             print(json.dumps(answer), flush=True)
 
 
 def main() -> None:
-    name, peers, folder = sys.argv[1:]
+    kind, name, peers, folder = sys.argv[1:]
     turns = TurnMeter()
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(turns)) as runner:
-        runner.run(serve(name, json.loads(peers), Path(folder), turns))
+        runner.run(serve(kind, name, json.loads(peers), Path(folder), turns))
 
 
 if __name__ == "__main__":

@@ -186,6 +186,15 @@ def test_sqlite_store_is_restarted_and_joined() -> None:
     assert "a fourth node joins in" in run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--ids")
 
 
+def test_log_is_restarted_read_and_joined() -> None:
+    assert "a read in each third" in run("benchmarks.store_size", "--megabytes", "1", "--restarts", "1", "--log")
+
+
+def test_log_is_compared_with_etcd_and_jetstream() -> None:
+    text = run("benchmarks.log", "--rounds", "1", "--seconds", "0.2", "--callers", "8")
+    assert text.count("x etcd") == text.count("not synced") == 8
+
+
 def test_effects_of_machines_are_compared_with_submissions() -> None:
     options = "--rounds", "1", "--seconds", "0.2", "--callers", "8"
     assert run("benchmarks.machine_effects", *options).count("x submit") == 4

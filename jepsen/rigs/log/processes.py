@@ -52,7 +52,7 @@ def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelu
         except CheckFailed as error:  # A broken rule may be why the run got stuck.
             raise CheckFailed(error.message, tried=[*history.violations()[:VIOLATIONS_SHOWN], *error.tried]) from None
     violations = [*history.violations(PLACES, last)[:VIOLATIONS_SHOWN], *programs.errors()]
-    return Outcome(f"{last} records", violations + [*check_coverage(counts, _NEEDED, PLACES)], counts)
+    return Outcome(f"{last} records", [*violations, *check_coverage(counts, _NEEDED, PLACES)], counts)
 
 
 async def _drive(
@@ -70,10 +70,9 @@ async def _drive(
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(8))
     async with running(programs, seed, entries, note) as (nemesis, group), programs.client() as client:
         with SyncClient(list(programs.endpoints.values())) as sync:
-            outside, in_threads = (
-                Users(log, place, str(seed), journal.write, program.PAUSE_S)
-                for place, log in dict(client=client.log(), sync=cast(LogClient[bytes], _InThreads(sync.log()))).items()
-            )
+            outside = Users(client.log(), "client", str(seed), journal.write, program.PAUSE_S)
+            sync_log = cast(LogClient[bytes], _InThreads(sync.log()))
+            in_threads = Users(sync_log, "sync", str(seed), journal.write, program.PAUSE_S)
             # The calls of several threads have no order, so the threads append one at a time.
             working = [outside.run(truncates_for=[*PLACES, ROAMING]), in_threads.run(burst=1)]
             tasks = [group.create_task(each) for each in working]

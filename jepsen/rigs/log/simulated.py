@@ -113,7 +113,7 @@ class _Scene(Cluster[Log[bytes]]):
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(WITHIN_S):
-            while not condition():
+            while not condition():  # noqa: ASYNC110 - the time is virtual
                 await asyncio.sleep(0.05)
 
     async def _kill(self, victims: list[str]) -> None:

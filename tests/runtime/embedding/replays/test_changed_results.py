@@ -157,7 +157,7 @@ async def test_after_a_kill_the_commands_show_the_finding_and_end_it(tmp_path):
     fleet = Shops(Dearer, folder=tmp_path)
     names = ("cluster_id", "node_id", "data_dir", "peer", "client")
     settings = json.dumps({name: str(getattr(fleet.settings_of("n1"), name)) for name in names})
-    index = int(subprocess.run([sys.executable, "-c", KILLED, settings], capture_output=True, check=False).stdout)  # noqa: ASYNC221
+    index = int(subprocess.run([sys.executable, "-c", KILLED, settings], capture_output=True, check=False).stdout)
     async with fleet:
         await fleet.order("tea")
         replays = fleet.nodes["n1"]._started.server.replays
