@@ -12,6 +12,7 @@
 #   make store     a store on SQLite in five processes, under faults and an upgrade; see ARGS=--help
 #   make releases  careless releases of an embedded program, simulated: 100 seeds; see ARGS=--help
 #   make bank      20,000 withdrawals of examples/bank in five processes, under faults; see ARGS=--help
+#   make log       a Log under faults, simulated and in five processes; see ARGS=--help
 #   make compat    the programs and data of every release against this source; see tests/compat/README.md
 #   make baseline  record this version for `make compat`; a step of a release
 #   make soak      like prove, with new seeds for an hour
@@ -34,7 +35,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox judge store releases bank compat baseline soak stack bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge store releases bank log compat baseline soak stack bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -91,6 +92,10 @@ releases: $(VENV)/dev.stamp
 
 bank: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.bank $(ARGS)
+	@$(TOOK)
+
+log: $(VENV)/dev.stamp
+	$(PY) -m fencepost.jepsen.rigs.log $(ARGS)
 	@$(TOOK)
 
 compat baseline: TRIED = FP=$(CURDIR)/$(VENV)/bin/fencepost PY=$(CURDIR)/$(PY)

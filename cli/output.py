@@ -160,7 +160,8 @@ class Renderer:
 
     def _row(self, cells: Sequence[Any]) -> str:
         if self.format == "tsv":
-            return "\t".join(map(_tsv, cells))
+            fields = map(_tsv, cells)
+            return "\t".join(map(_escaped, fields) if sys.stdout.isatty() else fields)
         return "  ".join(f"{_text(cell):<12}" for cell in cells).rstrip()
 
     def _column(self, column: Column | str) -> Column:
@@ -351,7 +352,7 @@ def _tsv(value: Any) -> str:
     if value is None:
         return ""
     text = dumps(value) if isinstance(value, (dict, list, bool)) else str(value)
-    return _escaped(text.replace("\\", "\\\\"))
+    return text.replace("\\", "\\\\").replace("\t", "\\t").replace("\n", "\\n").replace("\r", "\\r")
 
 
 def _span(ns: int) -> str:

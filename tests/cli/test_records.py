@@ -288,7 +288,7 @@ async def test_no_record_acts_on_a_terminal_or_breaks_a_line_and_json_loses_noth
         shown = (await sh("record read -o", output)).stdout_bytes.decode().split("\n")[:-1]
         assert len(shown) == lines
         assert [line.count("\t") for line in shown] == [3 * (output == "tsv")] * lines
-        assert not UNPRINTABLE.search("".join(shown).replace("\t", ""))
+        assert output == "tsv" or not UNPRINTABLE.search("".join(shown))
     first, second = (await sh.json("record read"))["items"]
     assert first == {"offset": 1, "time_ns": (await sh.log.read())[0].time_ns, "format": "text", "data": NASTY}
     assert (second["format"], base64.b64decode(second["data"])) == ("base64", b"\xff\x1b")
@@ -300,6 +300,12 @@ async def test_no_record_acts_on_a_terminal_or_breaks_a_line_and_json_loses_noth
         async with sh.process("record read --limit 1 --raw", stdout=theirs) as process:
             assert await process.wait() == 0
         assert terminal.readline() == rb"a\x1b[2J\x9b31m\u202e\tb\r\nc\n\x7f" + b"\r\n"
+        async with sh.process("record read --limit 1 -o tsv", stdout=theirs) as process:
+            assert await process.wait() == 0
+        assert terminal.readline().startswith(b"offset")
+        assert terminal.readline().endswith(rb"a\x1b[2J\x9b31m\u202e\tb\r\nc\\n\x7f" + b"\r\n")
+    # A program that reads TSV undoes only the four escapes that the format has.
+    assert "\ta\x1b[2J\x9b31m\u202e\\tb\\r\\nc\\\\n\x7f\n" in (await sh("record read -o tsv")).stdout
 
 
 @pytest.mark.parametrize("option", ["--raw", "-o jsonl"])

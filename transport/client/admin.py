@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar, overload
 from uuid import UUID
 
 from ...api.commands import (
@@ -261,7 +261,19 @@ class AdminClient:
         body: CommandDecision = to_wire(await self.ask(request, timeout_s=timeout_s))
         return body
 
-    def log(self, record_type: type[T] | Any = bytes, *, codec: Codec[T] | None = None) -> LogClient[T]:
+    @overload
+    def log(self) -> LogClient[bytes]: ...
+
+    @overload
+    def log(self, record_type: type[T]) -> LogClient[T]: ...
+
+    @overload
+    def log(self, *, codec: Codec[T]) -> LogClient[T]: ...
+
+    @overload
+    def log(self, record_type: Any = ..., *, codec: Codec[Any] | None = ...) -> LogClient[Any]: ...
+
+    def log(self, record_type: Any = bytes, *, codec: Codec[Any] | None = None) -> LogClient[Any]:
         """The records of a cluster whose state machine is a :class:`Log`. Give the type or codec that its nodes have.
 
         Reading needs the role ``read``, appending and saving cursors ``submit``, and truncating ``operate``.

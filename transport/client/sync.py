@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
 from ...api.commands import CommandSummary
 from ...base.errors import FencepostError
@@ -127,7 +127,19 @@ class SyncClient:
     call = _blocking(Client.call)
     call_all = _blocking(Client.call_all)
 
-    def log(self, record_type: type[T] | Any = bytes, *, codec: Codec[T] | None = None) -> SyncLog[T]:
+    @overload
+    def log(self) -> SyncLog[bytes]: ...
+
+    @overload
+    def log(self, record_type: type[T]) -> SyncLog[T]: ...
+
+    @overload
+    def log(self, *, codec: Codec[T]) -> SyncLog[T]: ...
+
+    @overload
+    def log(self, record_type: Any = ..., *, codec: Codec[Any] | None = ...) -> SyncLog[Any]: ...
+
+    def log(self, record_type: Any = bytes, *, codec: Codec[Any] | None = None) -> SyncLog[Any]:
         """As :meth:`Client.log`."""
         from .log.sync import SyncLog
 

@@ -11,6 +11,7 @@ from fencepost import (
     CommandDetail,
     CommandState,
     CommandSummary,
+    Log,
     Member,
     Membership,
     Status,
@@ -33,6 +34,16 @@ async def main() -> None:
         assert_type(await client.add_member("n4", "host:7001"), Membership)
         async for sent, _ in client.submit_many([Command("a", "b", "c")]):
             assert_type(sent, Command)
+
+
+async def records(client: Client, sync: SyncClient) -> None:
+    assert_type((await Log("events.db").read())[0].data, bytes)
+    assert_type((await Log("events.db", datetime, max_age=60).read())[0].data, datetime)
+    assert_type(await client.log().append(b"paid", id="payment-7"), int)
+    async for record in client.log(datetime).follow(1):
+        assert_type(record.data, datetime)
+    assert_type(next(sync.log().follow()).data, bytes)
+    assert_type(sync.log(datetime).read()[0].data, datetime)
 
 
 def blocking(client: SyncClient) -> str:
