@@ -66,8 +66,8 @@ ONLY_THESE = {
 """For an importer and a package, the only modules of that package that the importer may use."""
 APPLICATIONS = (
     "jepsen.rigs.bank.program",
-    "jepsen.rigs.log.program",
     "jepsen.rigs.judge.shop",
+    "jepsen.rigs.log.program",
     "jepsen.rigs.releases.program",
     "jepsen.rigs.store.serving",
     "jepsen.rigs.store.store",

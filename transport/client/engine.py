@@ -51,7 +51,6 @@ from .reroutes import Reroutes
 from .search import LATE_SWEEPS, LeaderSearch
 
 if TYPE_CHECKING:
-    from .proposals import Proposer
     from .session import Session
 
 FLUSH_REQUESTS = 256
@@ -92,7 +91,7 @@ class Engine:
         """Is told of each answer ``replayed`` that an earlier try of the same request may have caused."""
         self.reroutes = Reroutes()
         self.session: Session | None = None
-        self.proposer: Proposer | None = None
+        self.proposer: object = None
         self.incarnation = 0
         """The highest cluster incarnation that has shown a leader."""
         self.cluster_id = ""

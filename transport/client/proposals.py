@@ -171,7 +171,7 @@ class Proposer:
 
 
 def proposer_of(engine: Engine) -> Proposer:
-    if engine.proposer is None:
+    if not isinstance(engine.proposer, Proposer):
         engine.proposer = Proposer(engine)
     return engine.proposer
 
