@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from ..base.principal import OPERATE, READ, SUBMIT
+from ..base.principal import OPERATE, READ
 from ..base.replies import Int64
 from ..outbox.health.facts import ChangedResult, Rewrite
 from ..raft.reports import Consistency
-from .method import Query, QueryReply, Request, Timed, method
+from .method import Query, QueryReply, Timed, method
 from .status import MachineVersion
 
 
@@ -123,24 +123,3 @@ class ShrinkRequested(Struct):
 @method("machine.shrink", OPERATE, audited=True, writes=True, idempotent=False)
 class ShrinkMachine(Timed[ShrinkRequested]):
     """Make each member write the file of its `SqliteMachine` anew. Proposals wait meanwhile."""
-
-
-class ProposalRules(Struct):
-    """`ids`, `result_bytes` and `seconds` are the leader's `ProposalRetention`, which a proposal with an id carries.
-
-    `custom_commands` and `custom_results` say that the machine has a codec other than msgpack.
-    """
-
-    has_machine: bool
-    ids: Int64 = 0
-    result_bytes: Int64 = 0
-    seconds: Int64 = 0
-    custom_commands: bool = False
-    custom_results: bool = False
-    commit_index: Int64 = 0
-    feature_level: int = 1
-
-
-@method("machine.proposal_rules", SUBMIT)
-class GetProposalRules(Request[ProposalRules]):
-    """Show what a client must know to encode a proposal as the leader does. This needs no feature level."""

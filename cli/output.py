@@ -135,12 +135,12 @@ class Renderer:
 
         With the format ``json`` they form one document, as in :meth:`show`. After an error it stays incomplete.
         """
-        opening, begun = dumps(_document(f"{kind}List", {"items": []})).removesuffix("]}"), False
+        opening, begun = dumps(_document(kind, {"items": []})).removesuffix("]}"), False
 
         def add(rows: Sequence[Document]) -> None:
             nonlocal begun
             if self.format != "json":
-                self.follow(kind, rows, columns)
+                self.follow(kind.removesuffix("List"), rows, columns)
             elif rows:
                 items = ",".join(f"\n  {_json_line(to_wire(row))}" for row in rows)
                 self._out(("," if begun else opening) + items, end="")

@@ -74,6 +74,7 @@ from .embedding.hosts.interface import Site
 from .embedding.hosts.missing import ProposalGuard
 from .embedding.id_window import IdWindow
 from .embedding.proposal_calls import ProposalCalls
+from .embedding.replays.watch import ReplayWatch
 from .embedding.verdicts.court import Court
 from .embedding.verdicts.operator import MachineCalls
 from .health import HealthMonitor
@@ -104,6 +105,9 @@ HAND_OVER_TIMEOUT_S = 1.5
 
 class WiredNode:
     """A node recovered from its data directory and wired, but not started. Raises the storage errors of recovery."""
+
+    replays: ReplayWatch | None = None
+    """Only a ``Server`` with the application's machine has one."""
 
     def __init__(self, ports: Ports, settings: Settings, loaded: Loaded | None = None) -> None:
         self.settings = settings
@@ -286,6 +290,7 @@ class WiredNode:
         facts.out_of_descriptors = self.directory.shortage.advice()
         facts.rivals = self.history.history.rivals()
         facts.rewrite = self.staging.host.rewrite if self.staging else None
+        facts.changed_result = self.replays.difference if self.replays else None
         self.priorities.add_to(facts)
         return facts
 

@@ -20,7 +20,6 @@ from ..base.logs import get_logger
 from ..base.principal import Certificate
 from ..base.units import SECOND
 from ..outbox.dispatch.calls.runtime import LoopRuntime
-from ..outbox.health.facts import NodeFacts
 from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
@@ -62,7 +61,6 @@ class Server(ConfiguredNode):
     """The node that a configuration describes, as ``fencepost node`` and an embedding program run it."""
 
     transport: PeerTransport
-    replays: ReplayWatch | None = None
 
     def __init__(
         self,
@@ -269,11 +267,6 @@ class Server(ConfiguredNode):
             for connection in list(self._listener.connections):
                 connection.finish("this node has stopped")
             self._withdrawing = asyncio.create_task(close_part("peer port", self.transport.close()))
-
-    def _own_facts(self) -> NodeFacts:
-        facts = super()._own_facts()
-        facts.changed_result = self.replays.difference if self.replays else None
-        return facts
 
     def _configuration_status(self) -> ConfigurationStatus:
         problem = self._listening.problems().get("peer", "")

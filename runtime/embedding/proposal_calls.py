@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from ...api.machine import GetProposalRules, ProposalRules
 from ...api.method import serves
 from ...api.proposals.codec import MsgpackCodec
+from ...api.proposals.rules import GetProposalRules, ProposalRules
 from ...base.errors import NotLeader
 from ...base.replies import Reply
 from ...raft.node.calls import require_leader

@@ -286,7 +286,7 @@ def _kinds_of(node: ast.AST) -> Iterator[str]:
     if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute):
         return
     candidates: list[ast.expr] = [word.value for word in node.keywords if word.arg == "kind"]
-    if node.func.attr in ("show", "show_text", "stream", "follow"):
+    if node.func.attr in ("show", "show_text", "stream", "follow", "listing"):
         candidates += node.args[:1]
     for candidate in candidates:
         if isinstance(candidate, ast.Constant) and isinstance(candidate.value, str) and candidate.value[:1].isupper():

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from ...api.machine import GetProposalRules, ProposalRules
 from ...api.proposals.codec import Codec, MsgpackCodec, checked, encoded
 from ...api.proposals.envelope import (
     APPLIED,
@@ -27,6 +26,7 @@ from ...api.proposals.envelope import (
 )
 from ...api.proposals.fields import IN_MODELS, Fields
 from ...api.proposals.results import IF_FORGOTTEN, error_for, undecodable
+from ...api.proposals.rules import GetProposalRules, ProposalRules
 from ...base.errors import (
     CommandInvalid,
     FencepostError,

@@ -57,7 +57,7 @@ async def read(
             while not render.closed and (page := await pages.next_page()):
                 printer.raw(page)
             return
-        with render.listing("Record", _COLUMNS) as add:
+        with render.listing("RecordList", _COLUMNS) as add:
             while not render.closed and (page := await pages.next_page()):
                 add(printer.rows(page))
             add([])  # An empty table has a header too.

@@ -8,6 +8,8 @@ import pytest
 from fencepost import Log, RecordsTruncated
 from fencepost.testing import Cluster, simulate
 
+from ...runtime.embedding.disk.support import pass_time
+
 pytestmark = pytest.mark.slow
 
 
@@ -44,9 +46,9 @@ def test_records_age_on_virtual_time():
         async with Cluster(1, machine=lambda path: Log(path, max_age=60)) as cluster:
             log = cluster.machines["n1"]
             await log.append(b"old")
-            await asyncio.sleep(58)
+            await pass_time(58)
             assert len(await log.read(1)) == 1
-            await asyncio.sleep(4)
+            await pass_time(4)
             with pytest.raises(RecordsTruncated):
                 await log.read(1)
 
