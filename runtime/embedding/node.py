@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -40,7 +41,7 @@ from .hosts.disk.state import DiskState
 from .hosts.interface import MachineHost, no_query
 from .hosts.memory.host import MemoryHost
 from .hosts.memory.last_snapshot import LastSnapshot
-from .hosts.memory.replay_guard import ReplayGuard
+from .hosts.memory.replay_guard import ReplayGuard, has_kept_state
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from .hosts.memory.state import EmbeddedMachine
 from .hosts.staging import Staging
@@ -213,6 +214,7 @@ class Node(Generic[C, R]):
                 if in_memory and self._use:
                     await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
                     in_memory.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
+                    extensions = replace(extensions, has_kept_state=partial(has_kept_state, self._use))
                     if in_memory.program.abandons:
                         self._initial_state()
                 make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S)

@@ -67,7 +67,9 @@ ONLY_THESE = {
 APPLICATIONS = (
     "jepsen.rigs.bank.program",
     "jepsen.rigs.judge.shop",
+    "jepsen.rigs.log.events",
     "jepsen.rigs.log.program",
+    "jepsen.rigs.log.users",
     "jepsen.rigs.releases.program",
     "jepsen.rigs.store.serving",
     "jepsen.rigs.store.store",

@@ -135,7 +135,7 @@ def _paragraphs(text: str) -> str:
 
 def requests() -> list[Any]:
     """The request type of every admin method, by name."""
-    modules = [import_module(f"{api.__name__}.{each.name}") for each in pkgutil.iter_modules(api.__path__)]
+    modules = [import_module(each.name) for each in pkgutil.walk_packages(api.__path__, f"{api.__name__}.")]
     found = {each for module in modules for _, each in inspect.getmembers(module, inspect.isclass)}
     return sorted((each for each in found if "method" in vars(each)), key=lambda each: each.method.name)
 

@@ -11,9 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-from fencepost import LogClient, Record, SyncClient, SyncLog
-
 from ....base.errors import CheckFailed
+from ....transport.client.log.client import LogClient
+from ....transport.client.log.reading import Record
+from ....transport.client.log.sync import SyncLog
+from ....transport.client.sync import SyncClient
 from ...cluster.local import until
 from ..store.nemesis import Nemesis
 from ..store.programs import NODES, WITHIN_S, Programs

@@ -12,11 +12,10 @@ from pathlib import Path
 from random import Random
 from typing import Any, cast
 
-from fencepost import Log
-
 from ....base.errors import FencepostError
 from ....base.logs import redirect
 from ....base.units import SECOND
+from ....runtime.embedding.log.log import Log
 from ...embedded.cluster import Cluster
 from ...embedded.network import NodeResolver
 from ...embedded.simulator import running_simulator, simulate

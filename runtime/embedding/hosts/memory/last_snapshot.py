@@ -143,8 +143,8 @@ class LastSnapshot:
                 first, indexes = adapter.tracked()
                 body = msgspec.to_builtins(Unapplied(server.directory.instance_id, first, label.last_index, indexes))
                 await run_on(runner, lambda: write_state(self._disk, self._path, UNAPPLIED, body))
+                await self._guard.record_close(runner, state)
                 await server.snapshots.write_last(label, server.applier.capture(chain(adapter.head(), saved.chunks())))
-                self._guard.leave_alone()
         finally:
             runner.run(saved.close, lambda result, error: None)
             runner.stop()
