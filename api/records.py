@@ -55,7 +55,9 @@ class AppendResults(Struct):
 
 @method("records.append", SUBMIT, writes=True, while_halted=False)
 class AppendRecords(Timed[AppendResults]):
-    """Make these appends in order. Each succeeds or fails by itself, and takes effect once under its id."""
+    """Make these appends in order. Each succeeds or fails by itself, and takes effect once under its id. If a
+    record does not fit the log's type, none is made.
+    """
 
     appends: list[Append]
 
@@ -81,7 +83,8 @@ class RecordPage(Struct):
 @method("records.read", READ)
 class ReadRecords(Timed[RecordPage]):
     """Read a page from `start`. Without one, it begins after `cursor`, or else with the first record that is left. If
-    the page would begin just after the last record, the node waits up to `wait_s` for another.
+    the page would begin just after the last record, the node waits up to `wait_s` for another. After such
+    a wait, the page is short, and may be empty.
     """
 
     start: Offset = 0

@@ -200,7 +200,8 @@ async def test_a_typed_log_takes_and_shows_json(tmp_path):
 
 async def test_lines_are_read_as_people_expect(sh):
     text = "\ufeffone\r\n\r\n\n twö\t\nthree"
-    for data in (text.encode(), text.encode("utf-16-le"), gzip.compress(text.encode() + b"\n")):
+    for_mac = text.replace("\n", "\r").encode()
+    for data in (text.encode(), text.encode("utf-16-le"), gzip.compress(text.encode() + b"\n"), for_mac):
         assert (await sh("record append --lines --id a", input=data)).stdout == "3\n"
     assert (await sh("record append --lines", input=b"")).stdout == ""
     await sh("record append --lines -", input=b"caf\xe9\n")
@@ -223,6 +224,7 @@ async def test_a_repeat_appends_only_new_lines_and_another_input_nothing(sh):
     assert (body["offset"], body["records"], body["replayed"]) == (4, 3, 2)
     failed = await sh("record append --lines --id run", input=b"a\nX\nc\nd\n", exits=6)
     assert "line 2 differs from record 2" in failed.stderr
+    assert "append the rest, from line 2, with a new --id" in failed.stderr
     assert await sh.data() == [b"a", b"b", b"other", b"c"]
 
 

@@ -26,7 +26,8 @@ twice.
 With --lines, each line of stdin or of one @FILE becomes a record as soon as it arrives. The order is kept, but other
 writers' records may come between. Empty lines are skipped. Line ends and a byte order mark are dropped, gzip is
 unpacked, and UTF-16 becomes UTF-8. The run stops at the first failure, and says how far it got. Repeat it with the same
---id and the input from its beginning, which may have been corrected or have grown after that point.
+--id and the input from its beginning, which may have been corrected or have grown after that point. A last line
+without a line end counts as complete, so pipe a file that is still being written through "tail -f -n +1".
 
 Exit codes: 0 appended, now or earlier; 2 malformed; 3 no endpoint; 4 no leader; 5 outcome unknown; 6 id reused, or
 another last offset than --expected."""

@@ -113,9 +113,10 @@ class _Run:
     def _count(self, batch: Sequence[_Line], results: list[Appended]) -> None:
         for line, result in zip(batch, results, strict=False):
             if result.status == AppendStatus.ID_REUSED:
+                rest = f"the earlier lines are in the log; append the rest, from line {line.number}, with a new --id"
                 raise OperationIdReused(
                     f"line {line.number} differs from record {result.offset}, which a run with this id appended",
-                    next_step="give each input an --id of its own",
+                    next_step=rest if self.records else "give each input an --id of its own",
                 )
             self.records, self._line, self.offset = self.records + 1, line.number, result.offset
 
@@ -154,11 +155,15 @@ def _record_of(text: str, format_: str) -> bytes:
 
 async def _arrived_lines(chunks: Iterator[str]) -> AsyncIterator[list[str]]:
     """Yields the complete lines that have arrived, without waiting for more. An endless line ends the input."""
-    rest = ""
+    rest, has_line_feeds = "", False
     while len(rest) <= RECORD_CHARACTERS_MAX + 1 and (chunk := await _next_chunk(chunks)) is not None:
         *lines, rest = (rest + chunk).split("\n")
+        has_line_feeds |= bool(lines)
         yield [line.removesuffix("\r") for line in lines]
-    yield [rest.removesuffix("\r")]
+    if len(rest) > RECORD_CHARACTERS_MAX + 1 or has_line_feeds:
+        yield [rest.removesuffix("\r")]
+    else:  # Some programs for the Mac end their lines with a carriage return alone.
+        yield rest.split("\r")
 
 
 async def _next_chunk(chunks: Iterator[str]) -> str | None:

@@ -17,7 +17,7 @@ MUTANTS = (
     _mutant("ids are not looked up", tables._append, "known.get(each.id)", "None"),
     _mutant("a condition is not checked", tables._append, "each.expected != last", "False"),
     _mutant("a truncation goes one too far", tables._truncate, "before - first", "before - first + 1"),
-    _mutant("a consumer resumes one too late", queries.page_of, "saved[0] + 1", "saved[0] + 2"),
+    _mutant("a consumer resumes one too late", queries.empty_page_of, "saved[0] + 1", "saved[0] + 2"),
     _mutant(
         "a follower skips a record after an error",
         sending.Sender.ask,

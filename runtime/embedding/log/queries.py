@@ -6,9 +6,12 @@ from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from ....api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage
+from ....api.records import PAGE_BYTES, PAGE_RECORDS, LogInfo, ReadRecords, RecordPage, StoredRecord
 from ....base.errors import StorageCorrupt
 from .tables import STEP_BYTES, STEP_RECORDS, head_of, records_from, time_of
+
+_RECORD_BYTES = 25
+"""What a record takes on a page besides its data."""
 
 
 class Limits(NamedTuple):
@@ -16,22 +19,30 @@ class Limits(NamedTuple):
     size_bytes: int | None
 
 
-def page_of(request: ReadRecords, db: Connection) -> RecordPage:
+def empty_page_of(request: ReadRecords, db: Connection) -> RecordPage:
     head, start = head_of(db), request.start
     if not start:
         saved = db.execute("SELECT offset FROM cursors WHERE name = ?", (request.cursor,)).fetchone()
         start = saved[0] + 1 if saved else head.first
-    page, size = RecordPage(head.first, head.last, start, time_of(db, head, start - 1), []), 0
-    if start < head.first:
-        return page
-    records = records_from(db, start)
-    for offset in range(start, min(head.last + 1, start + min(request.limit, PAGE_RECORDS))):
-        if (record := next(records, None)) is None or record.offset != offset:
+    return RecordPage(head.first, head.last, start, time_of(db, head, start - 1), [])
+
+
+def records_of(page: RecordPage, limit: int, size_max: int | None, db: Connection) -> list[StoredRecord] | None:
+    """The records that belong on an empty page. None if this view, which is a later one, no longer has them."""
+    head, records, size = head_of(db), list[StoredRecord](), 0
+    if page.start < head.first or head.last < page.last:
+        return None
+    stored = records_from(db, page.start)
+    for offset in range(page.start, min(page.last + 1, page.start + min(limit, PAGE_RECORDS))):
+        if (record := next(stored, None)) is None or record.offset != offset:
             raise StorageCorrupt(f"this node's log lacks record {offset}", next_step="read on another node")
-        page.records.append(record)
-        if (size := size + len(record.data)) >= PAGE_BYTES:
+        size += len(record.data)
+        if size_max is not None and size + _RECORD_BYTES * len(records) > size_max:
             break
-    return page
+        records.append(record)
+        if size >= PAGE_BYTES:
+            break
+    return records
 
 
 def info_of(db: Connection) -> LogInfo:

@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ....api.method import Empty, Timed
+from ....api.method import TIMEOUT_MAX_S, Empty, Timed
 from ....api.records import (
     AppendRecords,
     AppendResults,
@@ -16,16 +16,17 @@ from ....api.records import (
     ReadRecords,
     RecordPage,
     SaveCursor,
+    StoredRecord,
     Truncated,
     TruncateRecords,
 )
-from ....base.errors import FencepostError, TransportError
+from ....base.errors import Busy, FencepostError, TransportError
 from ....base.logs import get_logger
 from ....transport.client.log.sending import PASSING
 from ..calls.owner_loop import OwnerLoop, on_owner_loop
 from ..hosts.interface import MachineHost
 from ..running_node import RunningNode
-from .queries import Limits, first_to_keep, info_of, page_of
+from .queries import Limits, empty_page_of, first_to_keep, info_of, records_of
 from .tables import Appends, Change, SetCursor, Truncate
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ _LOG = get_logger("fencepost.embedding")
 
 PAGES_AT_ONCE = 32
 """Only this many pages are read at a time, so that many followers cannot fill the node's memory."""
+AWAITED_BYTES = 4 << 10
+"""A follower may have frozen while it waited. It is sent no more than this, and asks again for the rest."""
 LIMITS_EVERY_S = 1.0
 
 
@@ -84,14 +87,18 @@ class LogService:
 
     async def _read(self, request: ReadRecords, timeout_s: float) -> RecordPage:
         now, watch = asyncio.get_running_loop().time, self._running.watch
-        deadline, waits_until = now() + timeout_s, now() + request.wait_s
+        deadline, waits_until, size_max = now() + timeout_s, now() + request.wait_s, None
         while True:
-            async with self._pages:
-                seen = self._host.stored
-                query, left_s = partial(page_of, request), max(deadline - now(), 0.001)
-                page: RecordPage = await self._node.read(query, consistency=request.consistency, timeout_s=left_s)
+            seen = self._host.stored
+            query, left_s = partial(empty_page_of, request), max(deadline - now(), 0.001)
+            page: RecordPage = await self._node.read(query, consistency=request.consistency, timeout_s=left_s)
+            if page.first <= page.start <= page.last:
+                if (records := await self._records_of(page, request.limit, size_max, deadline)) is None:
+                    raise Busy("the log has changed while a page was read", next_step="retry")
+                page.records = records
             if page.start != page.last + 1 or now() >= waits_until:
                 return page
+            size_max = AWAITED_BYTES
             try:
                 async with asyncio.timeout_at(waits_until):
                     # The position moves when an entry is staged. The next read then waits until that is applied.
@@ -99,6 +106,17 @@ class LogService:
                         await watch.entries_applied()
             except TimeoutError:
                 return page
+
+    async def _records_of(
+        self, page: RecordPage, limit: int, size_max: int | None, deadline: float
+    ) -> list[StoredRecord] | None:
+        """Records never change, so they need no second confirmation. So no reader holds its turn in an outage."""
+        try:
+            async with asyncio.timeout_at(deadline), self._pages:
+                query = partial(records_of, page, limit, size_max)
+                return await self._node.read(query, consistency="stale", timeout_s=TIMEOUT_MAX_S)
+        except TimeoutError:
+            raise Busy("this node has not read the records in time", next_step="retry, or raise timeout_s") from None
 
     async def _keep_within(self, limits: Limits) -> None:
         """The leader decides what to truncate, so the limits are not replicated, and a restart can change them."""

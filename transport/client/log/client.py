@@ -136,7 +136,8 @@ class LogClient(Generic[T]):
         """Store that the consumer ``name`` has handled everything up to this record or offset.
 
         A cursor moves back only with ``rewind``. Returns where it now stands. Raises :class:`LogRewound` if the log
-        does not have that record, and :class:`ProposalRejected` beyond 10,000 cursors.
+        does not have that record, and :class:`ProposalRejected` beyond 10,000 cursors. Pass the record if you have it,
+        because a bare offset does not show that a restore has given it to another record.
         """
         offset, time_ns = (handled.offset, handled.time_ns) if isinstance(handled, Record) else (handled, 0)
         request = SaveCursor(_name("cursor", name), _number("the offset", offset), time_ns, bool(rewind))
@@ -175,6 +176,7 @@ class LogClient(Generic[T]):
         if previous_ns and start is None:
             raise CommandInvalid("previous_ns was given without a start")
         request = ReadRecords(_start(start), "" if cursor is None else _name("cursor", cursor))
+        previous_ns = _number("previous_ns", previous_ns)
         return Tail(self._sender, request, self._limit_s(timeout_s), limit=0, previous_ns=previous_ns)
 
     async def _next_of(self, tail: Tail) -> list[Any]:

@@ -55,7 +55,10 @@ class Range:
 
     def _continue_with(self, page: RecordPage) -> list[StoredRecord]:
         if page.start < page.first:
-            raise RecordsTruncated._at(page.start, page.first)
+            error = RecordsTruncated._at(page.start, page.first)
+            if cursor := self._request.cursor:
+                error.next_step = f"to go on without the deleted records:  save_cursor({cursor!r}, {page.first - 1})"
+            raise error
         # A restored log gives its lost offsets to new records. Those have later times, which is how they are noticed.
         if page.start > page.last + 1 or self._previous_ns not in (0, page.previous_ns):
             raise LogRewound._at(page.start - 1, page.last)

@@ -5,13 +5,22 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, count
 from typing import Any
 
 from ....api.method import R, Timed
 from ....api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Append, Appended, AppendRecords
-from ....base.errors import Busy, FencepostError, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown
+from ....base.errors import (
+    Busy,
+    CommandInvalid,
+    FencepostError,
+    LeadershipLost,
+    NoEndpoint,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+)
 from ..uncertainty import after_unknown
 
 PASSING = (Busy, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown)
@@ -100,6 +109,18 @@ class _Waiting:
     """Whether further calls may join."""
     unknown: OutcomeUnknown | None = None
     """Why an earlier try may have taken effect."""
+    goes_alone: bool = False
+
+    def apart(self) -> list[_Waiting]:
+        """Each call as a batch of its own. If the shared append may have taken effect, it must keep its id."""
+        self.goes_alone = True
+        if len(self.answers) <= 1 or self.unknown is not None:
+            return [self]
+        name, records, starts = self.append.id, self.append.records, [0, *(end for _, end in self.answers)]
+        return [
+            replace(self, append=Append(f"{name}.{start}", records[start:end]), answers=[(answer, end - start)])
+            for start, (answer, end) in zip(starts, self.answers, strict=False)
+        ]
 
     def is_awaited(self) -> bool:
         return any(not answer.done() for answer, _ in self.answers)
@@ -174,7 +195,7 @@ class _Queue:
         size = records = fitting = 0
         for each in self._waiting:
             size, records = size + each.size, records + len(each.append.records)
-            if fitting and (size > BATCH_BYTES_MAX or records > APPEND_RECORDS_MAX):
+            if fitting and (self._waiting[0].goes_alone or size > BATCH_BYTES_MAX or records > APPEND_RECORDS_MAX):
                 break
             fitting, each.is_open = fitting + 1, False
         return self._waiting[:fitting]
@@ -186,6 +207,10 @@ class _Queue:
             reply = await self._sender.try_once(request, max(self._busy_until - now(), 0.001))
         except FencepostError as error:
             self._busy_until = 0.0
+            # A node refuses the whole batch if one record does not fit its type. The other callers must not suffer.
+            if isinstance(error, CommandInvalid) and not batch[0].goes_alone:
+                self._waiting[: len(batch)] = chain.from_iterable(each.apart() for each in batch)
+                return
             for each in batch:
                 each.unknown = error if isinstance(error, OutcomeUnknown) else each.unknown
                 if not self._sender.repeats(error, now() - each.began):

@@ -292,3 +292,13 @@ async def test_a_cluster_with_another_machine_refuses_records(machine):
 
 def test_a_record_has_its_time_in_utc():
     assert Record(1, 1_700_000_000_123_456_789, b"").time == datetime(2023, 11, 14, 22, 13, 20, 123456, UTC)
+
+
+@pytest.mark.parametrize("with_ids", [False, True])
+@simulated
+async def test_a_record_that_does_not_fit_fails_only_its_own_call(with_ids):
+    async with logs(1, log={"record_type": int}) as cluster, cluster.client() as client:
+        log, calls = client.log(int | str), [(1, 2), ("bad",), (3,), (4, "bad"), (5,)]
+        appends = (log.append(*each, id=str(each) if with_ids else None) for each in calls)
+        assert await outcomes(*appends) == [2, CommandInvalid, 3, CommandInvalid, 4]
+        assert await data_of(log) == [1, 2, 3, 5]

@@ -6,11 +6,19 @@ from contextlib import aclosing
 
 import pytest
 
-from fencepost import LogRewound, NoEndpoint, ProposalRejected, RecordsTruncated, TransportError
+from fencepost import (
+    CommandInvalid,
+    LogRewound,
+    NoEndpoint,
+    NoLeader,
+    ProposalRejected,
+    RecordsTruncated,
+    TransportError,
+)
 from fencepost.api.handlers import records as handlers
 from fencepost.api.records import ReadRecords
 from fencepost.base.errors import Busy
-from fencepost.runtime.embedding.log import tables
+from fencepost.runtime.embedding.log import service, tables
 
 from ..disk.support import pass_time, simulated
 from ..upgrades import cli
@@ -177,3 +185,49 @@ async def test_after_a_restore_only_those_who_passed_a_lost_record_are_stopped(t
         resumed = log.follow(5, previous_ns=lost.time_ns)
         assert await outcomes(anext(ahead), anext(resumed), log.save_cursor("billing", lost)) == [LogRewound] * 3
         assert (await log.info()).cursors == {"billing": 1}
+
+
+@simulated
+async def test_followers_that_wait_for_a_quorum_do_not_hold_up_other_reads():
+    async with used_from("node") as (cluster, log):
+        await log.append(b"a")
+        followers = [asyncio.ensure_future(anext(log.follow(2))) for _ in range(service.PAGES_AT_ONCE + 8)]
+        await pass_time(1)
+        await cluster.stop(*(name for name in cluster.names if name != cluster.own))
+        await pass_time(10)
+        async with asyncio.timeout(3):
+            assert [each.data for each in await log.read(consistency="stale", timeout_s=1)] == [b"a"]
+            assert await outcomes(log.read(timeout_s=1)) == [NoLeader]
+        for each in followers:
+            each.cancel()
+
+
+@pytest.mark.parametrize(("records", "sent"), [([b"a", b"b"], 2), ([bytes(5000)], 0), ([b""] * 1000, 164)])
+@simulated
+async def test_a_follower_that_has_waited_is_sent_little_and_asks_for_the_rest(records, sent):
+    async with used_from("client", 1) as (cluster, log), cluster.client() as client:
+        page = asyncio.ensure_future(client.ask(ReadRecords(1, wait_s=5)))
+        following = asyncio.ensure_future(take(log.follow(1), len(records)))
+        await pass_time(2)
+        await log.append(*records)
+        assert len((await page).records) == sent
+        assert [each.data for each in await following] == records
+
+
+@simulated
+async def test_a_truncation_between_the_two_steps_of_a_read_is_reported_as_one(monkeypatch):
+    async def truncate_first(self, *arguments):
+        await log.truncate(before=2)
+        return await read(self, *arguments)
+
+    async with used_from("node", 1) as (_, log):
+        await log.append(b"a", b"b")
+        await log.save_cursor("c", 0)
+        read = service.LogService._records_of
+        monkeypatch.setattr(service.LogService, "_records_of", truncate_first)
+        with pytest.raises(RecordsTruncated) as raised:
+            await anext(log.follow(cursor="c"))
+        assert raised.value.next_step.endswith("save_cursor('c', 1)")
+        await log.save_cursor("c", 1)
+        assert (await anext(log.follow(cursor="c"))).data == b"b"
+        assert await outcomes(anext(log.follow(2, previous_ns=None))) == [CommandInvalid]

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from fencepost import Busy, LogClient, NoLeader, OutcomeUnknown, PermissionDenied
+from fencepost import Busy, CommandInvalid, LogClient, NoLeader, OutcomeUnknown, PermissionDenied
 from fencepost.api.records import Appended, AppendResults, AppendStatus
 from fencepost.transport.client.log.sending import Sender
 
@@ -90,3 +90,10 @@ async def test_a_cancelled_call_leaves_the_others_their_offsets_and_is_not_retri
     assert cluster.sent() == [[b"a", b"b", b"c"], [b"b", b"c"]]
     await pass_time(0.001)
     assert not log._sender._queues
+
+
+@simulated
+async def test_calls_whose_shared_append_may_have_taken_effect_are_not_sent_apart():
+    log = (cluster := Scripted(OutcomeUnknown, CommandInvalid)).log
+    assert await outcomes(log.append(b"a"), log.append(b"b")) == [1, 2]
+    assert cluster.tries == [cluster.tries[0]] * 3
