@@ -53,11 +53,6 @@ def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loa
     if undo is not None:
         undo.callback(log_store.close)
     check_log_follows(directory.snapshots_path, snapshot, recovered)
-    # A machine that keeps its state may hold more than its snapshot shows. Restoring that snapshot after a later crash
-    # could then lose changes.
-    if snapshot is not None and not recovered.previous_index and ports.has_kept_state(directory, snapshot.last_index):
-        snapshot_store.delete_all()
-        snapshot = None
     _LOG.info(
         "log_recovered",
         last_index=recovered.last_index,

@@ -126,7 +126,6 @@ class Server(ConfiguredNode):
             machine=extensions.machine,
             proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,
             records=extensions.records,
-            has_kept_state=extensions.has_kept_state,
             while_loading=while_loading,
         )
         self._ports, self.settings, self.directory = ports, settings, directory

@@ -83,8 +83,6 @@ class Ports:
     """The part of that machine that applies proposals."""
     records: Answer | None = None
     """Answers the requests of clients, if that machine is a ``Log``."""
-    has_kept_state: Callable[[DataDirectory, int], bool] = lambda directory, index: False
-    """Whether that machine has started with the state that it had at a planned stop at this index."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""

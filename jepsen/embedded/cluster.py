@@ -45,7 +45,7 @@ class Cluster(Generic[M]):
 
     ``nodes`` is a number (``n1``, ``n2``, ...) or a list of names. ``machine`` and ``outbox`` are called at each start
     of a node and return its state machine and its :class:`Outbox`. ``commands``, ``results``, ``retention``,
-    ``lease_reads``, ``on_error`` and ``hold_version``
+    ``lease_reads``, ``on_error``, ``hold_version`` and ``snapshot_at_stop``
     are passed to each :class:`Node`. Data is kept in ``folder``, by default a temporary one. With
     ``http``, each node also serves the HTTP API. If ``machine`` has a required parameter, it gets the path
     ``folder/NAME.state``, for a state on disk. If ``outbox`` is an :class:`Outbox`, each node gets a copy of it.
@@ -77,6 +77,7 @@ class Cluster(Generic[M]):
         lease_reads: bool = False,
         on_error: str | None = None,
         hold_version: bool = False,
+        snapshot_at_stop: bool = False,
         folder: Path | str | None = None,
         http: bool = False,
         config: str | None = None,
@@ -104,7 +105,7 @@ class Cluster(Generic[M]):
             "retention": retention,
             "lease_reads": lease_reads,
         }
-        self._options |= {"on_error": on_error, "hold_version": hold_version}
+        self._options |= {"on_error": on_error, "hold_version": hold_version, "snapshot_at_stop": snapshot_at_stop}
         self._http, self._config, self._settings = http, config, {**_TIMING, **settings}
         self._held = contextlib.ExitStack()
         weakref.finalize(self, self._held.close)

@@ -17,7 +17,6 @@ from ...outbox.state.on_end import AnyOnEnd
 from ...raft.node.apply.staging import StagingMachine
 from ...raft.node.runner import BlockingRunner, ThreadRunner
 from ...raft.ports import Clock, LogStore, Machine, Randomness
-from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk
 from ...storage.log.store import FileLogStore
 from ...transport.address import Resolver
@@ -67,8 +66,6 @@ class Extensions:
     """The state machine that applies proposals; None for the default, which keeps no state."""
     records: Answer | None = None
     """Answers the requests of clients, if that machine is a ``Log``."""
-    has_kept_state: Callable[[DataDirectory, int], bool] = lambda directory, index: False
-    """Whether that machine has started with the state that it had at a planned stop at this index."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
     revisions: Mapping[str, int] = field(default_factory=dict)
     """By resource, a number that rises when the program changes its definition."""

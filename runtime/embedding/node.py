@@ -6,7 +6,6 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable
 from contextlib import aclosing
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -41,7 +40,7 @@ from .hosts.disk.state import DiskState
 from .hosts.interface import MachineHost, no_query
 from .hosts.memory.host import MemoryHost
 from .hosts.memory.last_snapshot import LastSnapshot
-from .hosts.memory.replay_guard import ReplayGuard, has_kept_state
+from .hosts.memory.replay_guard import ReplayGuard
 from .hosts.memory.reuse import MachineUse, acquire, check_methods, make_initial
 from .hosts.memory.state import EmbeddedMachine
 from .hosts.staging import Staging
@@ -98,6 +97,7 @@ class Node(Generic[C, R]):
         on_error: Literal["abandon", "stop"] | None = None,
         skip_entries: Collection[int] = (),
         hold_version: bool = False,
+        snapshot_at_stop: bool = False,
         lease_reads: bool = False,
         start_wait_s: Duration | None = ...,
     ) -> None: ...
@@ -114,6 +114,7 @@ class Node(Generic[C, R]):
         on_error: Literal["abandon", "stop"] | None = None,
         skip_entries: Collection[int] = (),
         hold_version: bool = False,
+        snapshot_at_stop: bool = False,
         lease_reads: bool = False,
         start_wait_s: Duration | None = None,
     ) -> None:
@@ -125,10 +126,13 @@ class Node(Generic[C, R]):
         entry by default. Other machines stop by default, and are rebuilt if they abandon one. ``skip_entries`` are the
         log indexes of proposals to abandon without trying them; give it to every node. With ``hold_version``, the
         machine's version rises only on ``fencepost machine upgrade``.
+
+        With ``snapshot_at_stop``, a planned stop takes a snapshot of a machine in memory, so that the next release does
+        not apply old proposals again. A machine on disk never does that, and ignores the option.
         """
         self._configuration = configuration_of(settings)
         self._retention = checked_retention(retention)
-        self._lease_reads = lease_reads
+        self._lease_reads, self._snapshot_at_stop = lease_reads, snapshot_at_stop
         self._outbox = outbox
         self._host: MachineHost | None = None
         self._machine: ProposalApplier[C, R] | None = None
@@ -214,16 +218,15 @@ class Node(Generic[C, R]):
                 if in_memory and self._use:
                     await make_initial(self._user_machine, self._use, Path(configuration.node.data_dir), make_runner())
                     in_memory.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
-                    extensions = replace(extensions, has_kept_state=partial(has_kept_state, self._use))
                     if in_memory.program.abandons:
                         self._initial_state()
                 make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
                 if in_memory and self._use:
-                    guard = ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner)
-                    guard.start()
-                    LastSnapshot(self._user_machine, in_memory, self._use, running.server, guard, make_runner).start()
+                    ReplayGuard(self._user_machine, in_memory, self._use, running.server, make_runner).start()
+                    if self._snapshot_at_stop:
+                        LastSnapshot(running.server, in_memory).start()
                 if self._log is not None and self._host is not None:
                     self._log._run_on(self, running, self._host)
                 if outbox is not None:
@@ -255,8 +258,8 @@ class Node(Generic[C, R]):
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
         election timeout. Plain handlers get the rest of their timeout, because the process could not exit before them,
-        and all other effects get ``drain_timeout_s``. The rest, which includes a snapshot of a machine in memory, takes
-        a few seconds at most. Pending calls fail with an error that says whether they may have taken effect.
+        and all other effects get ``drain_timeout_s``. The rest takes a few seconds at most. Pending calls fail with an
+        error that says whether they may have taken effect.
         """
         self._patience.stop.set()
         async with self._starting:  # A start that is in progress ends first.

@@ -11,7 +11,6 @@
     DIR/snapshots/   snapshots and their volumes
     DIR/initial-state   how an embedded machine in memory began; optional, and unused once there is a snapshot
     DIR/results      the first results of an embedded machine's proposals since the snapshot; optional
-    DIR/unapplied    which proposals before the snapshot of a planned stop have had no effect; optional
 
 The **instance id** is chosen at random when the directory is formatted. Peers remember it, so they notice if a node
 returns with a wiped disk. The ``identity`` file is renamed into place last: if it exists, formatting completed, and a
@@ -51,7 +50,6 @@ from .formatting import (
     RECOVERING,
     RESTORING,
     SNAPSHOTS,
-    UNAPPLIED,
     Identity,
     decode_identity,
     format_directory,
@@ -76,7 +74,6 @@ _OURS = frozenset(
         INITIAL_STATE,
         MACHINE_STANDING,
         FIRST_RESULTS,
-        UNAPPLIED,
         LOG,
         SNAPSHOTS,
         RESERVE,

@@ -113,11 +113,6 @@ class FileSnapshotStore:
             draft.discard()
             raise
 
-    def delete_all(self) -> None:
-        """Call this only before the node runs, and only if its log is complete."""
-        self._newest = None
-        self._keep_only(set())
-
     def delete_before(self, index: int) -> bool:
         if self._receiving is not None and self._receiving.draft.label.last_index < index:
             self._forget_receiving()

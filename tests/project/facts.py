@@ -416,7 +416,7 @@ LIMITS = {
             "Not found",
         ),
         ("runtime.embedding.hosts.memory.preparing:ITEMS_MAX", "Items of a collection among them", "Not searched"),
-        ("runtime.embedding.hosts.memory.last_snapshot:TIMEOUT_S", "Snapshot at a planned stop", "The log is replayed"),
+        ("runtime.embedding.hosts.memory.last_snapshot:WRITE_S", "Writing a stop's snapshot", "The log is replayed"),
         (
             "runtime.embedding.replays.first_results:RESULT_BYTES_MAX",
             "Result that a replay is compared with",
@@ -477,6 +477,7 @@ LIMITS = {
         ("runtime.embedding.log.tables:CURSORS_MAX", "Cursors", "PROPOSAL_REJECTED"),
         ("api.records:PAGE_RECORDS", "Records in a page", "The next page"),
         ("api.records:PAGE_BYTES", "Size with which a page ends", "The next page"),
+        ("runtime.embedding.log.service:AWAITED_BYTES", "Page for which a follower has waited", "The next page"),
         ("runtime.embedding.log.service:PAGES_AT_ONCE", "Pages that a node reads at once", "They wait"),
         ("api.handlers.records:CALLS_MAX", "Calls of clients that wait on a node, followers included", "BUSY"),
         ("api.handlers.records:APPENDING_BYTES_MAX", "Records of those calls", "BUSY"),

@@ -318,7 +318,7 @@ def limit_text(place: str) -> str:
         name, value = path, getattr(found, path)
     lowered = name.lower()
     if "bytes" in lowered:
-        return format_size(value) if value >= 1024 else f"{value} bytes"
+        return format_size(value) if value and value % 1024 == 0 else f"{value:,} bytes"
     if lowered.endswith("_ns"):
         return f"{value / 1e9:g} s"
     if lowered.endswith("_s"):

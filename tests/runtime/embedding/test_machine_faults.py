@@ -192,7 +192,6 @@ def test_a_command_that_a_signal_handler_interrupts_is_not_applied_again(tmp_pat
         async with Node(settings, Counters()) as node:
             await asyncio.gather(*(node.propose(Add("a", 1)) for _ in range(PIECE_ENTRIES)))
             await node.propose(Add("last", 1))
-            await node.close(hand_over=False)  # After a planned stop, there would be nothing to replay.
 
     async def serve():
         async with Node(settings, machine) as node:

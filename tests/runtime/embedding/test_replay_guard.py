@@ -81,7 +81,6 @@ def run(tmp_path):
                     await then(node)
                 if crash:
                     shutil.copy(tmp_path / "n1/initial-state", tmp_path / "before-close")
-                    await node.close(hand_over=False)
         if crash:
             shutil.copy(tmp_path / "before-close", tmp_path / "n1/initial-state")
         events = [line["event"].partition("state_machine_")[2] for line in logs]
@@ -116,12 +115,6 @@ async def test_a_first_run_that_crashes_leaves_no_proof_so_the_next_one_only_war
 async def test_a_machine_that_skips_what_it_has_is_left_alone(run, db):
     await run(Skipping(db), 500)
     assert await run(Skipping(db), 500, 1) == (501, "not_initial")
-    assert await run(Skipping(db)) == (501, "not_initial")
-
-
-async def test_a_machine_that_keeps_its_state_is_not_set_back_to_the_snapshot_of_a_stop(run, db):
-    await run(Skipping(db), 500)
-    await run(Skipping(db), 1, crash=True)
     assert await run(Skipping(db)) == (501, "not_initial")
 
 
@@ -179,7 +172,7 @@ async def test_a_directory_without_a_record_is_reported_once(run, tmp_path, spoi
 
 
 async def test_a_kept_state_is_not_taken_for_the_initial_one(run, db, tmp_path):
-    await run(Account(db), 500, crash=True)
+    await run(Account(db), 500)
     (tmp_path / "n1/initial-state").unlink()
     assert await run(Account(db)) == (1000, "unverified")
     assert await run(Account(db)) == (1500, "not_initial", "applies_twice")

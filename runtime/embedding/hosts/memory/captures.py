@@ -65,15 +65,6 @@ class Capture:
         self.needs_loop = True
         return fingerprint
 
-    async def take_on_thread(self, machine: Any, runner: BlockingRunner) -> Fingerprint | None:
-        """As :meth:`take`, but the caller can give up on a slow ``snapshot``, unless that fails on a thread."""
-        if not inspect.iscoroutinefunction(getattr(machine, "snapshot", None)):
-            with suppress(Exception):  # For example, a ``sqlite3`` connection refuses other threads.
-                return await run_on(runner, lambda: self.read(machine.snapshot()))
-            with suppress(OSError):  # The disk is full, which the second try notices too.
-                self._clear()
-        return await self.take(machine, runner)
-
     async def _read_on_loop(self, chunks: Iterator[bytes], runner: BlockingRunner) -> Fingerprint:
         while part := _next_part(chunks):
             await run_on(runner, lambda: self.read(part))

@@ -67,10 +67,8 @@ class MemoryHost:
                 return done("the snapshot from which to rebuild the state was deleted")
             if error is not None:
                 return site.loop.fail(error)
-            if snapshot is not None and result[0] is not None:
-                tracked = applier.tracked()
+            if result[0] is not None:
                 applier.adopt(result[0])
-                applier.resume_tracking(*tracked, snapshot.last_index)
             else:
                 applier.restore_application(result[1])
                 applier.forget_entries()

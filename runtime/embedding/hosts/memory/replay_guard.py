@@ -22,7 +22,6 @@ from .....base.logs import get_logger
 from .....raft.core.entry import Entry
 from .....raft.node.runner import BlockingRunner, run_on
 from .....storage.directory.formatting import INITIAL_STATE
-from .....storage.directory.identity import DataDirectory
 from .....storage.statefiles import read_state, write_state
 from ....node import Server
 from .captures import SMALL_BYTES, Capture, Fingerprint
@@ -58,20 +57,6 @@ class Record(msgspec.Struct, frozen=True):
     """Whether commands have been seen to change its snapshot, which is therefore not a stub."""
 
 
-def _record_in(directory: DataDirectory) -> Record:
-    with suppress(StorageError, msgspec.ValidationError):  # Without a record, a replay is logged as unverified.
-        found = msgspec.convert(read_state(directory.disk, directory.path / INITIAL_STATE, INITIAL_STATE), Record)
-        if found.instance_id == directory.instance_id:
-            return found
-    return Record(directory.instance_id)
-
-
-def has_kept_state(use: MachineUse, directory: DataDirectory, index: int) -> bool:
-    """Whether the machine has started exactly as the node left it at ``index``, when it took its first snapshot."""
-    record = _record_in(directory)
-    return record.index == index and record.left is not None and record.left == use.initial != record.started
-
-
 class ReplayGuard:
     def __init__(
         self,
@@ -90,8 +75,6 @@ class ReplayGuard:
         self._record = Record(server.directory.instance_id)
         self._replays = False
         self._watched: list[Entry] = []
-        self._looks_at_close = True
-        self._is_not_initial = False
 
     # -- the record ---------------------------------------------------------------------------------
 
@@ -101,7 +84,10 @@ class ReplayGuard:
             with suppress(OSError):
                 self._disk.unlink(self._path)
             return
-        self._record = _record_in(self._server.directory)
+        with suppress(StorageError, msgspec.ValidationError):  # Without a record, a replay is logged as unverified.
+            found = msgspec.convert(read_state(self._disk, self._path, INITIAL_STATE), Record)
+            if found.instance_id == self._record.instance_id:
+                self._record = found
         self._learn()
         self._write(replace(self._record, started=None, left=None))
         self._adapter.intercept = self._first_entry
@@ -123,39 +109,25 @@ class ReplayGuard:
         chunks = list(self._use.saved.chunks()) if is_small and self._use.saved else None
         self._record = replace(self._record, initial=self._started, chunks=chunks)
 
-    @property
-    def has_doubts(self) -> bool:
-        """Whether the machine may keep its state between starts, so that proposals may have counted twice."""
-        return self._is_not_initial or self._record.keeps_state
-
-    def leave_alone(self) -> None:
-        """Do not read the state at the close, because that takes too long."""
-        self._looks_at_close = False
-
     async def _close(self) -> None:
+        if self._adapter.has_snapshot or self._started is None:
+            return
         runner = self._make_runner()
         try:
-            await self.record_close(runner)
+            if self._adapter.applied or self._adapter.version > 1:
+                if not self._replays:
+                    self._take_as_initial()
+                left = await Capture().take(self._machine, runner)
+                self._record = replace(
+                    self._record,
+                    started=self._started,
+                    left=left,
+                    index=self._server.applier.last_applied,
+                    shows_changes=self._record.shows_changes or left not in (None, self._started),
+                )
+            await run_on(runner, lambda: self._write(self._record))
         finally:
             runner.stop()
-
-    async def record_close(self, runner: BlockingRunner, left: Fingerprint | None = None) -> None:
-        """Only the first call counts. ``left`` is the machine's state, if the caller has read it already."""
-        if self._adapter.has_snapshot or self._started is None or not self._looks_at_close:
-            return
-        self._looks_at_close = False
-        if self._adapter.applied or self._adapter.version > 1:
-            if not self._replays:
-                self._take_as_initial()
-            left = left or await Capture().take(self._machine, runner)
-            self._record = replace(
-                self._record,
-                started=self._started,
-                left=left,
-                index=self._server.applier.last_applied,
-                shows_changes=self._record.shows_changes or left not in (None, self._started),
-            )
-        await run_on(runner, lambda: self._write(self._record))
 
     def _write(self, record: Record) -> None:
         try:
@@ -177,7 +149,6 @@ class ReplayGuard:
             self._unverified("the data directory has no record of its initial state")
         elif now != record.initial:
             _LOG.warning("state_machine_not_initial", machine=self._name, next_step=_IF_KEPT)
-            self._is_not_initial = True
             if record.keeps_state:
                 return self._watch(entry)
         return self._adapter.apply(entry)

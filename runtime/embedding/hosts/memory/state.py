@@ -34,7 +34,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
-        head = self.head()
+        head = write_head(self.applied, self.ids, self.version, undone=list(self._undone))
         try:
             given = self._machine.snapshot()
         except Exception as error:
@@ -45,10 +45,6 @@ class EmbeddedMachine(ProposalApplier[C, R]):
             chunks = list(chunks)
         self.has_snapshot = True
         return chain(head, chunks)
-
-    def head(self) -> Iterator[bytes]:
-        """Capture the part of a snapshot that precedes the application's chunks."""
-        return write_head(self.applied, self.ids, self.version, undone=list(self._undone))
 
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:
@@ -105,11 +101,6 @@ class EmbeddedMachine(ProposalApplier[C, R]):
             self._machine.adopt(self._machine.prepare(iter(chunks)))
         else:
             self._machine.restore(list(chunks))
-
-    def resume_tracking(self, first: int, unapplied: list[int], snapshot_index: int) -> None:
-        """Take back what :meth:`tracked` gave, after adopting a snapshot. That does not hold it."""
-        if 0 < first <= snapshot_index:
-            self._tracked_from, self._unapplied = first, [each for each in unapplied if each <= snapshot_index]
 
     def forget_entries(self) -> None:
         """Return to the ids and the version from before the first entry."""

@@ -29,6 +29,9 @@ class Dearer(Shop):
 
 
 class Shops(Fleet):
+    def __init__(self, *programs, snapshot_at_stop=True, **options) -> None:
+        super().__init__(*programs, snapshot_at_stop=snapshot_at_stop, **options)
+
     async def order(self, *orders: str) -> list[int]:
         """Returns their indexes."""
         node = self.nodes[await self.leader()]

@@ -1,30 +1,21 @@
-"""A machine in memory takes a snapshot at a planned stop, and a program loses nothing by that."""
+"""With ``snapshot_at_stop``, a machine in memory takes a snapshot at a planned stop."""
 
 from __future__ import annotations
 
 import asyncio
-import threading
-from contextlib import aclosing, suppress
+from contextlib import suppress
+from itertools import repeat
 
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost import FencepostError, Node, ProposalAbandoned, ProposalRejected, ProposalRetention
+from fencepost import FencepostError, Node, ProposalRejected
 
 from ..disk.support import pass_time, simulated
+from ..upgrades import Fleet
 from .support import Dearer, Shop, Shops
 
 pytestmark = pytest.mark.slow
-
-
-async def indexes(node, last):
-    found = []
-    async with aclosing(node.entries(1)) as entries:
-        async for entry in entries:
-            found.append(entry.index)
-            if entry.index == last:
-                break
-    return found
 
 
 @pytest.mark.parametrize("on_error", ["stop", "abandon"])
@@ -53,8 +44,8 @@ async def test_a_follower_first_applies_what_the_leader_has_answered():
 @simulated
 async def test_a_node_under_load_takes_it_between_two_batches(on_error):
     async def keep_ordering(node):
-        while True:
-            with suppress(FencepostError):
+        with suppress(FencepostError):
+            while True:
                 await node.propose("tea")
 
     async with Shops(Shop, Shop, Shop, on_error=on_error) as fleet:
@@ -70,29 +61,6 @@ async def test_a_node_under_load_takes_it_between_two_batches(on_error):
             each.cancel()
         await pass_time(1)
         assert await fleet.lines(follower) == await fleet.lines(leader)
-
-
-@simulated
-async def test_a_subscriber_still_gets_every_entry_although_ids_have_expired():
-    class Failing(Shop):
-        def apply(self, context, order: str) -> int:
-            return 1 // 0 if order == "bad" else super().apply(context, order)
-
-    async with Shops(Failing, retained_entries=1, retention=ProposalRetention(ids=2), on_error="abandon") as fleet:
-        applied = []
-        for run in range(3):
-            for number in range(4):
-                for _ in range(2):
-                    answer = await fleet.nodes["n1"].propose("tea", id=f"order-{run}-{number}")
-                applied.append(answer.index)
-            with pytest.raises(ProposalRejected):
-                await fleet.order("refused")
-            await fleet.restart("n1")
-            assert fleet.snapshot_index() > applied[-1]
-            assert await indexes(fleet.nodes["n1"], applied[-1]) == applied
-        with pytest.raises(ProposalAbandoned):  # The state is rebuilt from the snapshot.
-            await fleet.order("bad")
-        assert await indexes(fleet.nodes["n1"], applied[-1]) == applied
 
 
 @pytest.mark.parametrize(
@@ -125,49 +93,57 @@ async def test_without_a_new_proposal_there_is_no_new_snapshot():
         assert fleet.snapshot_index() == index > 0
 
 
-def unfinished(self, *arguments):
-    raise NotImplementedError
-
-
-@pytest.mark.parametrize(
-    ("methods", "settings"),
-    [
-        ({}, {"snapshot_entries": 0}),
-        ({"snapshot": lambda self: []}, {}),
-        ({"snapshot": lambda self: [b"[]"]}, {}),
-        ({"snapshot": unfinished}, {}),
-        ({"snapshot": lambda self: [b"%d" % (1 // (not self.lines))]}, {}),
-        ({"restore": lambda self, chunks: None}, {}),
-        ({"restore": unfinished}, {}),
-        ({"restore": None}, {}),
-    ],
-)
 @simulated
-async def test_a_machine_that_relies_on_the_replay_gets_it(methods, settings):
-    async with Shops(type("Replaying", (Shop,), methods), **settings) as fleet:
-        for _ in range(2):
-            await fleet.order("tea")
-            await fleet.restart("n1")
+async def test_by_default_the_log_is_replayed_and_changed_results_are_reported():
+    async with Fleet(Shop) as fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.deploy(type("Careless", (Dearer,), {"restore": None}), "n1")
+        assert await fleet.lines("n1") == [3]
+        assert list(await Shops.findings(fleet)) == ["n1"]
+
+
+@simulated
+async def test_a_state_that_has_returned_to_the_initial_one_is_kept_too():
+    async with Shops(Shop) as fleet:
+        with pytest.raises(ProposalRejected):
+            await fleet.order("refused")
+        await fleet.restart("n1")
+        assert (await fleet.lines("n1"), fleet.machines["n1"].calls) == ([], 0)
+
+
+@simulated
+async def test_a_release_whose_version_is_held_can_be_rolled_back():
+    methods = {"machine_version": 2, "snapshot": lambda self: [b"a new format"]}
+    async with Shops(Shop, hold_version=True) as fleet:
+        await fleet.order("tea")
+        await fleet.deploy(type("Next", (Shop,), methods), "n1")
+        await fleet.order("tea")
+        await fleet.deploy(Shop, "n1")
         assert await fleet.lines("n1") == [2, 2]
-        assert fleet.snapshot_index() == 0
 
 
-async def test_a_snapshot_that_hangs_does_not_hold_up_the_stop(monkeypatch):
-    monkeypatch.setattr("fencepost.runtime.embedding.hosts.memory.last_snapshot.TIMEOUT_S", 0.3)
-    released, returned = threading.Event(), []
+@pytest.mark.parametrize("snapshot", [lambda self: [b"%d" % (1 // (not self.lines))], lambda self: map(bytes, "x")])
+@simulated
+async def test_after_a_snapshot_that_fails_the_log_is_replayed(snapshot):
+    async with Shops(type("Failing", (Shop,), {"snapshot": snapshot})) as fleet:
+        await fleet.order("tea")
+        with capture_logs() as logs:
+            await fleet.restart("n1")
+        assert "last_snapshot_not_taken" in [each["event"] for each in logs]
+        assert (await fleet.lines("n1"), fleet.snapshot_index()) == ([2], 0)
 
-    class Hanging(Shop):
+
+async def test_a_snapshot_without_an_end_does_not_hold_up_the_stop(monkeypatch):
+    monkeypatch.setattr("fencepost.runtime.embedding.hosts.memory.last_snapshot.WRITE_S", 0.3)
+
+    class Endless(Shop):
         def snapshot(self):
-            if self.lines:
-                returned.append(released.wait(30))
-            return super().snapshot()
+            return repeat(b".") if self.lines else super().snapshot()
 
-    async with Shops(Hanging) as fleet:
+    async with Shops(Endless) as fleet:
         await fleet.order("tea")
         with capture_logs() as logs:
             await fleet.deploy(Shop, "n1")
-        assert not returned
-        released.set()
         assert "last_snapshot_not_taken" in [each["event"] for each in logs]
         assert await fleet.lines("n1") == [2]
 
@@ -175,6 +151,6 @@ async def test_a_snapshot_that_hangs_does_not_hold_up_the_stop(monkeypatch):
 async def test_a_machine_that_is_used_again_begins_with_the_snapshot(tmp_path):
     settings, shop = Shops(Shop, folder=tmp_path).settings_of("n1"), Shop()
     for count in (1, 2, 3):
-        async with Node(settings, shop) as node:
+        async with Node(settings, shop, snapshot_at_stop=True) as node:
             await node.propose("tea")
         assert (shop.lines, shop.calls) == ([2] * count, count)
