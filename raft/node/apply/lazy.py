@@ -22,7 +22,11 @@ class LazyApply:
         """Whether the leader can settle outcomes without this node."""
         self.subscribers = 0
         """How many of the program's tasks wait for the next entries."""
-        self._read_until = 0
+        self._read_until, self._busy_entries = 0, BUSY_ENTRIES
+
+    def expect_batches(self) -> None:
+        """Each entry holds the work of many callers, so even a heavy load commits them one by one."""
+        self._busy_entries = 1
 
     def note_read(self, now: int) -> None:
         self._read_until = now + READER_NS
@@ -31,7 +35,7 @@ class LazyApply:
         return now < self._read_until or self.subscribers > 0
 
     def committed(self, entries: int, now: int) -> None:
-        if not self.until and self.is_spare and entries >= BUSY_ENTRIES:
+        if not self.until and self.is_spare and entries >= self._busy_entries:
             self.until = now + LAZY_NS
 
     def collects(self, now: int) -> bool:

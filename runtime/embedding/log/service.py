@@ -49,6 +49,7 @@ class LogService:
         self._owner_loop = OwnerLoop()
         self._pages = asyncio.Semaphore(PAGES_AT_ONCE)
         self.entropy = running.server.directory.entropy
+        running.server.loop.lazy.expect_batches()
         if limits != Limits(None, None):
             self._limiting = asyncio.create_task(self._keep_within(limits), name="fencepost-log-limits")
             running.server.closers.append(self._stop_limiting)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import chain, starmap
 from typing import Any
 
 from ....base.logs import get_logger
@@ -97,7 +98,7 @@ class ReplayWatch(LoopObserver):
         gathered, self._gathered, file = self._gathered, [], self._file
 
         def take() -> None:
-            pairs = (pair for batch in gathered for pair in zip(*batch, strict=True))
+            pairs = chain.from_iterable(starmap(zip, gathered))
             file.take([(entry.index, entry.term, result) for entry, result in pairs if entry.kind == _EMBEDDED])
 
         self._run(take)

@@ -302,3 +302,15 @@ async def test_a_record_that_does_not_fit_fails_only_its_own_call(with_ids):
         appends = (log.append(*each, id=str(each) if with_ids else None) for each in calls)
         assert await outcomes(*appends) == [2, CommandInvalid, 3, CommandInvalid, 4]
         assert await data_of(log) == [1, 2, 3, 5]
+
+
+@simulated
+async def test_a_follower_that_nothing_waits_for_applies_several_proposals_together():
+    async with logs() as cluster:
+        leader, most = await cluster.leader(), 0
+        await pass_time(2)
+        for _ in range(40):
+            await cluster.machines[leader].append(b"a")
+            applied = [node.status.applied_index for node in cluster.nodes.values()]
+            most = max(most, max(applied) - min(applied))
+        assert most > 4
