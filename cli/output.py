@@ -277,6 +277,7 @@ def buffer_stdout() -> None:
     """Undo ``PYTHONUNBUFFERED``, with which a signal or a closing pipe cuts a long write short without an error."""
     if isinstance(getattr(sys.stdout, "buffer", None), io.FileIO):
         encoding, errors = sys.stdout.encoding, sys.stdout.errors
+        # The new file lives as long as the process, so no block can close it.
         sys.stdout = open(sys.stdout.fileno(), "w", encoding=encoding, errors=errors, closefd=False)  # noqa: SIM115
 
 

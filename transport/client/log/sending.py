@@ -10,7 +10,7 @@ from itertools import chain, count
 from typing import Any
 
 from ....api.method import R, Timed
-from ....api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Append, Appended, AppendRecords
+from ....api.records import APPEND_BYTES_MAX, APPEND_RECORDS_MAX, Append, Appended, AppendRecords, AppendStatus
 from ....base.errors import (
     Busy,
     CommandInvalid,
@@ -126,6 +126,10 @@ class _Waiting:
         return any(not answer.done() for answer, _ in self.answers)
 
     def succeed(self, result: Appended) -> None:
+        if self.unknown and result.status == AppendStatus.CONFLICT and result.offset < (self.append.expected or 0):
+            # The log can still grow to the expected offset, and an earlier try that is delayed would then be appended.
+            self.fail(self.unknown)
+            return
         total, answers, self.answers = len(self.append.records), self.answers, []
         for answer, end in answers:
             if not answer.done():

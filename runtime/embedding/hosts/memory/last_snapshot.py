@@ -64,6 +64,7 @@ class LastSnapshot:
         loop, raft, now = self._server.loop, self._server.raft, self._server.loop.event_loop.time
 
         async def wait_while(condition: Callable[[], object]) -> None:
+            """No one event covers these conditions, and a stop polls them only for a moment."""
             deadline = now() + CATCH_UP_S
             while condition() and not (loop.stopped or loop.applier.unavailable) and now() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(_POLL_S)

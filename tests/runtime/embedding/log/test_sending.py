@@ -2,7 +2,9 @@
 
 import asyncio
 
-from fencepost import Busy, CommandInvalid, LogClient, NoLeader, OutcomeUnknown, PermissionDenied
+import pytest
+
+from fencepost import Busy, CommandInvalid, LogClient, NoLeader, OffsetConflict, OutcomeUnknown, PermissionDenied
 from fencepost.api.records import Appended, AppendResults, AppendStatus
 from fencepost.transport.client.log.sending import Sender
 
@@ -27,6 +29,9 @@ class Scripted:
             raise OutcomeUnknown("no answer") if step is HANGS else step("as scripted")
         results = []
         for each in request.appends:
+            if each.expected not in (None, self.last):
+                results.append(Appended(AppendStatus.CONFLICT, self.last))
+                continue
             self.last += len(each.records)
             results.append(Appended(AppendStatus.APPENDED, self.last))
         return AppendResults(results)
@@ -97,3 +102,17 @@ async def test_calls_whose_shared_append_may_have_taken_effect_are_not_sent_apar
     log = (cluster := Scripted(OutcomeUnknown, CommandInvalid)).log
     assert await outcomes(log.append(b"a"), log.append(b"b")) == [1, 2]
     assert cluster.tries == [cluster.tries[0]] * 3
+
+
+@simulated
+async def test_a_conflict_is_certain_only_if_no_earlier_try_can_still_meet_its_condition():
+    for steps, expected, error in [
+        ([], 4, OffsetConflict),
+        ([NoLeader], 4, OffsetConflict),
+        ([OutcomeUnknown], 2, OffsetConflict),
+        ([OutcomeUnknown], 4, OutcomeUnknown),
+    ]:
+        cluster = Scripted(*steps)
+        cluster.last = 3
+        with pytest.raises(error):
+            await cluster.log.append(b"a", expected=expected)
