@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from ..base.principal import READ, Principal
+from ..base.principal import READ, SUBMIT, Principal
 from ..base.replies import Token
 from ..outbox.status import Mode, Paused
-from .method import Method, Request, Timed, change, method
+from .method import Method, Request, Timed, View, change, method
+
+CANDIDATES_MAX = 1000
 
 
 class Fence(Struct):
@@ -43,6 +45,40 @@ class GetEffectFields(Request[EffectFields]):
 
     resource: str
     effect: str
+
+
+class Candidate(Struct, array_like=True):
+    """A command that has not been submitted."""
+
+    id: str
+    lane: str
+    payload: bytes
+    metadata: dict[str, str] = {}
+
+
+class Misfits(Struct):
+    """`misfits` says for each candidate why its values do not fit the effect. The text is empty if they do.
+
+    `unchecked` says what could not be checked, and why. `misfits` then still has what could be found.
+    """
+
+    misfits: list[str]
+    unchecked: str = ""
+
+
+@method("resource.bind", READ)
+class BindPayloads(Request[Misfits]):
+    """Ask the leader whether up to 1,000 payloads fit an effect. Nothing is committed, and no effect is applied.
+
+    A caller that may submit to the resource needs no other right.
+    """
+
+    resource: str
+    effect: str
+    candidates: list[Candidate]
+
+    def view_for(self, principal: Principal) -> View | None:
+        return dict if principal.may(SUBMIT, self.resource) else None
 
 
 class Claimed(Struct):

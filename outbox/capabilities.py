@@ -23,6 +23,13 @@ class Success(NamedTuple):
     position: int
 
 
+class Binding(NamedTuple):
+    """For each attempt, why its values do not fit its effect, or "". ``unchecked`` says what could not be checked."""
+
+    misfits: list[str]
+    unchecked: str = ""
+
+
 class Occupied(ResourceUnavailable):
     """Handlers are using all of a ledger's connections, so nothing was tried. This is not an outage: ask again."""
 
@@ -72,6 +79,13 @@ class Capabilities:
     def _required_fields(self, effect: str) -> Iterable[str]:
         """The dotted names without which no payload fits this effect, as far as they are known. For any thread."""
         return ()
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        """Convert the attempts' values as ``execute`` would, and apply nothing.
+
+        It needs no claim, and may be called during any other call, also before ``open`` and after ``close``.
+        """
+        return Binding([""] * len(attempts), "this kind of resource cannot check values before it executes them")
 
     def _overdue_call(self) -> str:
         """The operation id of a call that its timeout has not ended, if any. Called on the node's thread."""

@@ -12,6 +12,7 @@ import msgspec
 
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
+from ..api.handlers.binding import BindingCalls
 from ..api.handlers.commands import CommandCalls
 from ..api.handlers.credentials import CredentialCalls
 from ..api.handlers.fences import FenceCalls, ModeCalls
@@ -409,6 +410,7 @@ class WiredNode:
             ),
             rows,
             records,
+            BindingCalls(effects, rows.require_leader),
             DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
             RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),

@@ -16,6 +16,7 @@ from ...outbox.dispatch.calls.runtime import EffectsRuntime
 from ...outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from ...outbox.dispatch.context import ManagedResource
 from ...outbox.dispatch.coordinator import EffectsCoordinator
+from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.modes import modal, mode_json
 from ...outbox.dispatch.permits import Permits
 from ...outbox.resource import Fence, FenceMode, ReleasableResource, Resource
@@ -35,17 +36,23 @@ from ..resources import Fence as FenceRow
 _log = get_logger("fencepost.effects")
 
 
+def definition_with(effects: EffectsCoordinator, resource: str, effect: str) -> Definition:
+    """The definition of a resource that has this effect. Raises :class:`NotFound`."""
+    managed = effects.managed.get(resource)
+    if managed is None or effect not in managed.definition.effects:
+        raise NotFound(f"this node has no effect {effect!r} of a resource {resource!r}")
+    return managed.definition
+
+
 class FenceCalls:
     def __init__(self, effects: EffectsCoordinator) -> None:
         self._effects = effects
 
     @serves(GetEffectFields)
     def fields(self, request: GetEffectFields, reply: Reply[EffectFields]) -> None:
-        managed = self._effects.managed.get(request.resource)
-        if managed is None or request.effect not in managed.definition.effects:
-            raise NotFound(f"this node has no effect {request.effect!r} of a resource {request.resource!r}")
-        is_built = request.effect not in managed.definition.left_out
-        fields = capabilities(managed.resource)._required_fields(request.effect) if is_built else ()
+        definition = definition_with(self._effects, request.resource, request.effect)
+        is_built = request.effect not in definition.left_out
+        fields = capabilities(definition.resource)._required_fields(request.effect) if is_built else ()
         reply(EffectFields(sorted(fields)), None)
 
     @serves(GetFences)

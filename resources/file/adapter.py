@@ -7,21 +7,23 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from ...base.errors import Outcome
 from ...base.token import FencingToken
 from ...base.values import encode
+from ...outbox.capabilities import Binding
 from ...outbox.resource import Answered, Attempt, AttemptOutcome
 from ..common.adapter import ResourceThread
+from ..common.binding import try_each
 from ..common.errors import unavailable
 from ..common.ledger.bounded_adapter import BoundedAdapter, Change
 from ..common.ledger.query import UNKNOWN
 from ..common.ledger.records import StoredFence, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
-from ..common.templates.template import NotBindable
+from ..common.templates.template import NotBindable, Values
 from .calls import Calls
 from .effect import Deferred, Plan
 from .state import State
@@ -60,6 +62,9 @@ class FileResource(BoundedAdapter):
 
     def _required_fields(self, effect: str) -> set[str]:
         return {name for step in self._steps[effect] for name in step.required_fields()}
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)
 
     async def open(self) -> None:
         """Create missing folders and check that the state file is readable."""

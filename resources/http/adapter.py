@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
@@ -16,6 +16,7 @@ from ...base.errors import ModeRefused
 from ...base.metadata import TRACE_KEYS, trace_context
 from ...base.token import FencingToken
 from ...base.values import parse
+from ...outbox.capabilities import Binding
 from ...outbox.resource import (
     OFF,
     Answered,
@@ -29,6 +30,7 @@ from ...outbox.resource import (
     ModeReport,
 )
 from ..common.adapter import LocalFenceAdapter
+from ..common.binding import try_each
 from ..common.errors import misconfigured, unavailable
 from ..common.http.client import HttpClient, uses_tls
 from ..common.http.request import HEADER_VALUE, InvalidRequest, NoAnswer, NotSent, Reply
@@ -39,7 +41,7 @@ from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
 from ..common.server_url import place_of
 from ..common.templates.template import NotBindable, Values
 from .answer import StoredErrors, is_busy, may_deny, outcome_of
-from .effect import RequestTemplate, joined, key_of
+from .effect import Request, RequestTemplate, joined, key_of
 from .headers import as_sent
 from .proxied import ProxyLink, fence_headers
 from .remedies import remedy_for
@@ -125,6 +127,17 @@ class HttpResource(LocalFenceAdapter):
     def _required_fields(self, effect: str) -> set[str]:
         return self._templates[effect].required_fields()
 
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        def build(attempt: Attempt) -> None:
+            request = self._bind(template, attempt)
+            try:
+                self._client.build(template.method, joined(self._url, request.path), request.headers, request.body)
+            except InvalidRequest as error:
+                raise NotBindable(error) from None
+
+        template = self._templates[effect]
+        return await try_each(build, attempts)
+
     async def open(self) -> None:
         """Prepare the client without connecting. Raises :class:`ConfigurationError` for a missing library or file."""
         await self._client.open()
@@ -177,13 +190,19 @@ class HttpResource(LocalFenceAdapter):
             return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
         return outcome
 
+    def _bind(self, template: RequestTemplate, attempt: Attempt) -> Request:
+        """The parts of the request that depend on the command, with its key. Raises :class:`NotBindable`."""
+        settings, request = self._settings, template.bind(attempt)
+        if not self._naked:
+            request.headers[settings.key_header] = key_of(attempt.operation_id, quotes=settings.key_quotes)
+        return request
+
     async def _call(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
         settings, template = self._settings, self._templates.get(attempt.effect)
         if template is None:
             return unknown_effect(attempt)
         try:
-            request = template.bind(attempt)
-            key = {} if self._naked else {settings.key_header: key_of(attempt.operation_id, quotes=settings.key_quotes)}
+            request = self._bind(template, attempt)
         except NotBindable as reason:
             return failed(reason)
         if 0 < self.retry_horizon_ns < attempt.age_ns and (known := past_horizon(attempt, await self._ask(attempt))):
@@ -191,7 +210,6 @@ class HttpResource(LocalFenceAdapter):
         headers = {
             **self._headers,
             **request.headers,
-            **key,
             **template.content_header,
             # The fencing headers are for APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),

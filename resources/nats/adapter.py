@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -13,13 +13,15 @@ from ...base.settings import format_duration
 from ...base.token import FencingToken
 from ...base.units import SECOND
 from ...base.values import encode
+from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ..common.adapter import LocalFenceAdapter
+from ..common.binding import try_each
 from ..common.errors import unavailable
 from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
 from ..common.server_url import place_of
 from ..common.templates.template import NotBindable
-from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool
+from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool, check_size
 from .message import MessageTemplate, message_id, overlaps
 
 if TYPE_CHECKING:
@@ -62,9 +64,27 @@ class NatsResource(LocalFenceAdapter):
         self._templates = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._subjects: list[str] = []
         self._window_ns = 0
+        self._size_limit = (0, "")
+        """The size of the largest message that can be stored, and the name of the setting that limits it."""
 
     def _required_fields(self, effect: str) -> set[str]:
         return self._templates[effect].required_fields()
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        """The stream's subjects and limits are those that were read last, at the claim or later."""
+
+        def build(attempt: Attempt) -> None:
+            subject, body = template.bind(attempt)
+            if is_known and not self._covers(subject):
+                raise NotBindable(self._not_included(subject))
+            if is_known:
+                check_size(body, self._headers(token, attempt), *self._size_limit)
+
+        template = self._templates[effect]
+        token = self._fence.token if self._fence else FencingToken(1, 1)
+        is_known = self._covers(template.pattern)
+        why = self.unusable_effects.get(effect, f"stream {self._stream} has not been reached")
+        return await try_each(build, attempts, "" if is_known else f"subjects and sizes were not checked: {why}")
 
     async def open(self) -> None:
         """Connections are made on demand, so this only looks whether the stream now takes the unusable effects."""
@@ -111,8 +131,13 @@ class NatsResource(LocalFenceAdapter):
         if config.get("no_ack") or not config.get("duplicate_window"):
             raise NotDelivered("it must acknowledge messages and have a duplicate window")
         self._subjects, self._window_ns = config.get("subjects", []), config["duplicate_window"]
+        limits = {
+            "the server's max_payload": connection.client.max_payload,
+            "the stream's max_msg_size": config.get("max_msg_size", -1),
+        }
+        self._size_limit = min((limit, name) for name, limit in limits.items() if limit > 0)
         self.unusable_effects = {
-            effect: f"stream {self._stream} does not include the subject {each.pattern!r}"
+            effect: self._not_included(each.pattern)
             for effect, each in self._templates.items()
             if not self._covers(each.pattern)
         }
@@ -128,8 +153,10 @@ class NatsResource(LocalFenceAdapter):
     def _covers(self, subject: str) -> bool:
         return any(overlaps(subject, each) for each in self._subjects)
 
-    async def _publish(self, template: MessageTemplate, token: FencingToken, attempt: Attempt) -> AttemptOutcome:
-        subject, body = template.bind(attempt)
+    def _not_included(self, subject: str) -> str:
+        return f"stream {self._stream} does not include the subject {subject!r}"
+
+    def _headers(self, token: FencingToken, attempt: Attempt) -> dict[str, str]:
         headers = {
             "Nats-Msg-Id": message_id(attempt.operation_id),
             "Nats-Expected-Stream": self._stream,
@@ -138,6 +165,11 @@ class NatsResource(LocalFenceAdapter):
         }
         if attempt.metadata:  # Skip values that contain "Nats-": older servers mistake them for their own headers.
             headers |= {name: value for name, value in trace_context(attempt.metadata).items() if "Nats-" not in value}
+        return headers
+
+    async def _publish(self, template: MessageTemplate, token: FencingToken, attempt: Attempt) -> AttemptOutcome:
+        subject, body = template.bind(attempt)
+        headers = self._headers(token, attempt)
         started_ns = time.monotonic_ns()
         async with self._connection() as connection:
             if attempt.age_ns or not self._covers(subject):
@@ -149,7 +181,7 @@ class NatsResource(LocalFenceAdapter):
                 why = f"it may have been published, and over half of the stream's {window} duplicate window has passed"
                 return doubt(why)
             if not self._covers(subject):
-                why = f"stream {self._stream} does not include the subject {subject!r}"
+                why = self._not_included(subject)
                 # If the stream accepts no subject that this template can produce, the configuration is at fault, so the
                 # command waits instead of failing.
                 return failed(why) if self._covers(template.pattern) else waits(why)

@@ -134,11 +134,7 @@ class Connection:
 
         Raises :class:`NotDelivered` or :class:`NoAnswer`, and :class:`NotBindable` if the message is too large.
         """
-        # Check the size including the headers. The library checks only the body, but the server counts both and
-        # disconnects a client that exceeds the limit.
-        size = len(body) + len("NATS/1.0\r\n\r\n") + sum(len(f"{k}: {v}\r\n") for k, v in (headers or {}).items())
-        if size > self.client.max_payload:
-            raise NotBindable(f"the message has {size} bytes; the server's max_payload is {self.client.max_payload}")
+        check_size(body, headers or {}, self.client.max_payload, "the server's max_payload")
         if not self.client.is_connected:
             raise NotDelivered("the connection was lost")
         self._requests += 1
@@ -179,6 +175,17 @@ class Connection:
         with suppress(Exception):  # The library raises if the client never connected.
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self.client.close()
+
+
+def check_size(body: bytes, headers: dict[str, str], limit: int, setting: str) -> None:
+    """Raise :class:`NotBindable` if the message is too large.
+
+    The library checks only the body, but the server counts the headers too, and disconnects a client that exceeds its
+    limit.
+    """
+    size = len(body) + len("NATS/1.0\r\n\r\n") + sum(len(f"{k}: {v}\r\n") for k, v in headers.items())
+    if size > limit:
+        raise NotBindable(f"the message has {size} bytes; {setting} is {limit}")
 
 
 def _text(error: BaseException) -> str:

@@ -8,12 +8,15 @@ from typing import Any
 
 from ...base.errors import ConfigurationError
 from ...base.token import FencingToken
+from ...outbox.capabilities import Binding
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee
+from ..common.binding import aside
 from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, HandlerAdapter
 from ..common.ledger.query import Lookup
 from ..common.ledger.records import check_fence
 from ..common.outcomes import unknown_effect, waits
 from .around import AroundHook
+from .endings import Phase, outcome_of
 from .handler import ClaimHook, Handler, PythonEffect
 from .runner import HandlerRunner, Leader
 
@@ -69,6 +72,19 @@ class PythonResource(HandlerAdapter):
 
     def _required_fields(self, effect: str) -> list[str]:
         return self._runner.effects[effect]._required_fields()
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        def misfit(attempt: Attempt) -> str:
+            try:
+                self._runner.effects[effect]._decode(attempt.payload)
+            except Exception as error:  # Decoding runs the validators of the application's types.
+                outcome = outcome_of(Phase.DECODING, error, self.guarantee)
+                return outcome.error if isinstance(outcome, AttemptOutcome) else str(outcome)
+            return ""
+
+        is_typed = self._runner.effects[effect]._is_typed()
+        unchecked = "" if is_typed else "the handler declares no type for its payload, so only it knows what fits"
+        return Binding(await aside(lambda: list(map(misfit, attempts))), unchecked)
 
     async def open(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect.

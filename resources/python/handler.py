@@ -63,6 +63,9 @@ class PythonEffect:
     def _required_fields(self) -> list[str]:
         return []
 
+    def _is_typed(self) -> bool:
+        return False
+
     def _on_loop(self, function: Handler) -> bool:
         return is_async(function)
 

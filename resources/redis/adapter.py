@@ -14,8 +14,10 @@ from urllib.parse import parse_qs
 
 from ...base.logs import get_logger
 from ...base.token import FencingToken
+from ...outbox.capabilities import Binding
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence
 from ..common.adapter import LedgerAdapter, fence_of
+from ..common.binding import try_each
 from ..common.ledger.query import UNKNOWN, answer
 from ..common.ledger.records import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (
@@ -35,6 +37,7 @@ from ..common.templates.template import NotBindable
 from . import script as script
 from .connection import RedisConnection
 from .effect import Template, result_json
+from .numbers import check_numbers
 
 if TYPE_CHECKING:
     from .settings import Settings
@@ -104,6 +107,9 @@ class RedisResource(LedgerAdapter):
 
     def _required_fields(self, effect: str) -> set[str]:
         return self._templates[effect].required_fields()
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        return await try_each(lambda each: check_numbers(self._templates[effect].bind(each)), attempts)
 
     async def open(self) -> None:
         """Connect and read the server's settings. Raises :class:`ConfigurationError` or

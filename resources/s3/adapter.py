@@ -17,14 +17,16 @@ from ...base.errors import ConfigurationError, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...base.values import InvalidValue
+from ...outbox.capabilities import Binding
 from ...outbox.resource import Answered, Attempt, AttemptOutcome
+from ..common.binding import try_each
 from ..common.ledger.bounded_adapter import BoundedAdapter, Change
 from ..common.ledger.bounded_ledger import BoundedLedger
 from ..common.ledger.compare_and_set import CompareAndSet
 from ..common.ledger.query import UNKNOWN
 from ..common.ledger.records import StoredFence
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
-from ..common.templates.template import NotBindable
+from ..common.templates.template import NotBindable, Values
 from .effect import Step, run_all
 from .object import S3Object
 
@@ -86,6 +88,9 @@ class S3Resource(BoundedAdapter):
 
     def _required_fields(self, effect: str) -> set[str]:
         return {name for step in self._steps[effect] for name in step.required_fields()}
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        return await try_each(lambda each: [step.bind(Values(each)) for step in self._steps[effect]], attempts)
 
     async def open(self) -> None:
         """Connect and test the store. Raises :class:`ConfigurationError` if it ignores the conditions of writes."""

@@ -55,11 +55,15 @@ class Step:
     def required_fields(self) -> set[str]:
         return required_fields(self._key, self._value)
 
-    def run(self, values: dict[str, Raw], named: Values) -> Any:
-        """Apply the step to ``values`` and return its result. Raises :class:`NotBindable`."""
+    def bind(self, named: Values) -> tuple[str, Any]:
+        """Fill in the step's key and value from the payload. Raises :class:`NotBindable`."""
         key = self._key.fill(named)
         value = None if self._value is None else self._value.value(named)
-        return _ACTIONS[self._operation](values, key, value)
+        return key, _whole(key, value) if self._operation in ("add", "at-least") else value
+
+    def run(self, values: dict[str, Raw], named: Values) -> Any:
+        """Apply the step to ``values`` and return its result. Raises :class:`NotBindable`."""
+        return _ACTIONS[self._operation](values, *self.bind(named))
 
 
 def _set(values: dict[str, Raw], key: str, value: Any) -> None:
@@ -75,14 +79,14 @@ def _append(values: dict[str, Raw], key: str, value: Any) -> int:
     return len(items)
 
 
-def _add(values: dict[str, Raw], key: str, value: Any) -> int:
-    total = _counter(values, key) + _whole(key, value)
+def _add(values: dict[str, Raw], key: str, value: int) -> int:
+    total = _counter(values, key) + value
     _set(values, key, total)
     return total
 
 
-def _at_least(values: dict[str, Raw], key: str, value: Any) -> int:
-    there, least = _counter(values, key), _whole(key, value)
+def _at_least(values: dict[str, Raw], key: str, least: int) -> int:
+    there = _counter(values, key)
     if there < least:
         raise NotBindable(f"{key!r} would be {there}, less than {least}")
     return there

@@ -18,7 +18,7 @@ from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
-from ...outbox.capabilities import Occupied, Success
+from ...outbox.capabilities import Binding, Occupied, Success
 from ...outbox.resource import WORKER_LOST, Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
 from ...outbox.sighting import Sighting
 from ...outbox.state.codec import OMITTED_RESULT
@@ -135,6 +135,9 @@ class ServiceResource(HandlerAdapter):
         if error == _TOO_LARGE:
             return "raise the balancer's limit for request bodies, such as client_max_body_size in nginx"
         return _CHECK_SERVICE if error.startswith((WORKER_LOST, "the worker refuses")) else ""
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        return Binding([""] * len(attempts), "the handler runs in a worker, which alone knows the type of its payload")
 
     async def open(self) -> None:
         """Prepare the client without connecting. Raises :class:`ConfigurationError` for a missing library or file."""

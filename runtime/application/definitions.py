@@ -137,6 +137,9 @@ class _TypedEffect(PythonEffect):
     def _required_fields(self) -> list[str]:
         return required_fields(self.effect.payload)
 
+    def _is_typed(self) -> bool:
+        return self.effect.payload not in (Any, object, dict, dict[str, Any])
+
     def _inherits_context(self) -> bool | None:
         return None if self.effect._outbox is None else self.effect._outbox._inherit_context
 

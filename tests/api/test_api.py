@@ -43,6 +43,8 @@ def test_replies_have_the_fields_of_their_definitions(world):
     assert ask(world, members.AddMember("n9", "host:1", dry_run=True)).configuration.quorum == 3
     assert ask(world, resources.GetFences()).resources["ledger"].token
     assert ask(world, resources.GetEffectFields("ledger", "credit")).required == []
+    candidate = resources.Candidate("a", "", b"{}")
+    assert ask(world, resources.BindPayloads("ledger", "credit", [candidate])).misfits == [""]
     assert ask(world, resources.ClaimResource("ledger")).resource == "ledger"
     assert ask(world, credentials.CreateToken("t", "0" * 64, ["read"])).roles == ["read"]
     assert ask(world, credentials.RevokeCertificate("a")).serial == "0A"

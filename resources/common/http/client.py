@@ -11,7 +11,7 @@ from functools import partial
 from ..errors import library, misconfigured
 from ..tls import ClientTls
 from .pool import Pool
-from .request import NoAnswer, NotSent, Reply, build_request, server_of
+from .request import NoAnswer, NotSent, Reply, Request, build_request, server_of
 
 PAUSE_NS_MAX = 3_600_000_000_000
 """The longest Retry-After that is honoured."""
@@ -104,6 +104,10 @@ class HttpClient:
             raise NotSent("not open")
         await self._pool.reach()
 
+    def build(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Request:
+        """The request as it would be sent. Raises :class:`InvalidRequest`."""
+        return build_request(self._server, method, url, headers, body)
+
     async def request(
         self,
         method: str,
@@ -122,7 +126,7 @@ class HttpClient:
         """
         if self._pool is None:
             raise NotSent("not open")
-        request = build_request(self._server, method, url, headers, content or b"")
+        request = self.build(method, url, headers, content or b"")
         reply = await self._pool.send(request, self._body_bytes_max, answer_s)
         if len(reply.body) <= self._body_bytes_max:
             return reply
