@@ -90,6 +90,11 @@ VERDICTS_LEVEL = 7
 RESENT_LEVEL = 7
 """A proposal that its node sends again is refused if the id of the first try may have been forgotten."""
 
+# -- level 8 ---------------------------------------------------------------------------------------
+
+MANY_LEVEL = 8
+"""One entry can cancel, resolve or discard many commands."""
+
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 
 NEWEST_FIRST_LEVEL = 2

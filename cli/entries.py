@@ -30,6 +30,8 @@ from ..outbox.state.codec import (
     Enqueue,
     Expiry,
     Losses,
+    Many,
+    OutboxEntry,
     Outcome,
     OutcomeRow,
     Place,
@@ -52,6 +54,8 @@ from .output import token_text
 
 KIND_LENGTH_MAX = 100
 """A longer tag of a proposal is cut."""
+IDS_SHOWN = 3
+"""The summary of an entry for many commands names this many."""
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 TYPES: dict[type, str] = {
     Command: "command",
@@ -74,6 +78,7 @@ TYPES: dict[type, str] = {
     Abandon: "abandon",
     Redo: "redo",
     Place: "place",
+    Many: "many",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -104,7 +109,7 @@ def _content(entry: Entry) -> dict[str, Any]:
         if entry.kind == EntryKind.COORDINATION:
             return _lease(coordination.decode(entry))
         if entry.kind == EntryKind.OUTBOX:
-            return _outbox(entry.data)
+            return _outbox(decode(entry.data))
     except UnknownEntry as error:
         return {"type": "unknown", "unknown": error.message}
     if entry.kind == EntryKind.EMBEDDED:
@@ -165,8 +170,10 @@ def _lease(change: coordination.Change) -> dict[str, Any]:
     return {"type": _type_of(change), **body}
 
 
-def _outbox(data: bytes) -> dict[str, Any]:
-    record = decode(data)
+def _outbox(record: OutboxEntry) -> dict[str, Any]:
+    if isinstance(record, Many):
+        request = {name: value for name, value in _outbox(record.request).items() if name != "id"}
+        return {"type": _type_of(record), "request": request, "ids": record.ids}
     body = {"id" if name == "operation_id" else name: value for name, value in record._asdict().items()}
     if "token" in body:
         body["token"] = token_json(body["token"])
@@ -229,6 +236,10 @@ def summary(row: Mapping[str, Any]) -> str:
             return f"{content['type']} {content['id']}" + _note(content)
         case "resolve":
             return f"resolve {content['id']} as {content['finding']}" + _note(content)
+        case "many":
+            ids = content["ids"]
+            more = f" and {len(ids) - IDS_SHOWN:,} more" if len(ids) > IDS_SHOWN else ""
+            return summary({"content": {**content["request"], "id": ", ".join(ids[:IDS_SHOWN]) + more}})
         case "expiry":
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "pause":

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
-from .codec import DISPATCH
+from .codec import DISPATCH, entry_type_of
 from .lifecycle import SubmitResult
 from .record import AT_REST, CommandRecord
 
@@ -58,6 +58,6 @@ def in_log_order(entries: list[Entry], results: list[Any]) -> list[NewCommands |
                     changes.append(NewCommands(new))
                 new.append(result.record)
         elif type(result) is list and result and entry.kind == EntryKind.OUTBOX and entry.data[1] != DISPATCH:
-            changes.append(ChangedCommands(entry.data[1], result, entry.index))
+            changes.append(ChangedCommands(entry_type_of(entry.data), result, entry.index))
             new = []
     return changes

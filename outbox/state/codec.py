@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, cast
 
 import msgspec
 
@@ -43,6 +43,7 @@ LOSSES = 17
 ABANDON = 18
 REDO = 19
 PLACE = 20
+MANY = 21
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -221,6 +222,34 @@ class Discard(NamedTuple):
     note: str
 
 
+class Many(NamedTuple):
+    """One cancel, resolve or discard entry for each of ``ids``, in that order. Needs feature level 8.
+
+    A redrive has no such form. Its entry's index becomes the command's lane position, which must be unique.
+    """
+
+    entry_type: int
+    shared: bytes
+    """The array of the single entry, with an empty id."""
+    ids: list[str]
+
+    @classmethod
+    def of(cls, request: Cancel | Resolve | Discard, ids: list[str]) -> Many:
+        return cls(_KIND_OF[type(request)], encode(request._replace(operation_id=""))[2:], ids)
+
+    @property
+    def request(self) -> Cancel | Resolve | Discard:
+        """The single entry, with an empty id. Raises :class:`UnknownEntry`."""
+        if self.entry_type not in (CANCEL, RESOLVE, DISCARD):
+            raise unknown_entry(f"outbox entry for many commands of type {self.entry_type}")
+        return cast("Cancel | Resolve | Discard", decode(_HEADS[self.entry_type] + self.shared))
+
+    def singles(self) -> list[Cancel | Resolve | Discard]:
+        request = self.request
+        kind, rest = type(request), request[1:]
+        return [new_tuple(kind, (operation_id, *rest)) for operation_id in self.ids]
+
+
 class Expiry(NamedTuple):
     """Records that the deadlines of these commands had passed at the cluster time of this entry."""
 
@@ -369,6 +398,7 @@ OutboxEntry = (
     | Abandon
     | Redo
     | Place
+    | Many
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -393,6 +423,7 @@ _KIND_OF: dict[type, int] = {
     Abandon: ABANDON,
     Redo: REDO,
     Place: PLACE,
+    Many: MANY,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -441,6 +472,11 @@ def encode(entry: OutboxEntry) -> bytes:
     if isinstance(entry, (Cancel, Redrive, Definitions)) and not entry[-1]:  # Older versions lack the last field.
         return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry[:-1])
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
+
+
+def entry_type_of(data: bytes) -> int:
+    """The type of an encoded entry. A :class:`Many` counts as the type of its single entries."""
+    return data[3] if data[1] == MANY else data[1]
 
 
 def with_receipt(submission: bytes, receipt: bytes, bytes_max: int) -> bytes:

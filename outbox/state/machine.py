@@ -41,6 +41,7 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.RETRY: operator_requests.apply_retry,
     codec.RESOLVE: operator_requests.apply_resolve,
     codec.DISCARD: operator_requests.apply_discard,
+    codec.MANY: operator_requests.apply_many,
     codec.EXPIRY: operator_requests.apply_expiry,
     codec.TICK: lambda state, entry, tick: None,  # Only advances cluster time.
     codec.RETENTION: retention.apply_retention,

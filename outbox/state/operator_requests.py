@@ -5,11 +5,14 @@ History notes are replicated state: rewording one would make nodes of different 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from ...base.levels import AMENDMENT_LEVEL, DOUBT_LEVEL, REVIVAL_LEVEL, VERDICTS_LEVEL
 from ...raft.core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import begin_change, finish_change, is_current
-from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
+from .codec import CANCEL, DISCARD, RESOLVE, Cancel, Discard, Expiry, Many, Redrive, Resolve, Retry, unknown_entry
 from .command_state import CommandState
 from .corrections import correct_result
 from .follow_ups import overtaken_by
@@ -182,6 +185,17 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     after = TRANSITIONS[trigger][command.state]
     finish_change(state, entry, command, after, command.attempt, command.token, note)
     return [command]
+
+
+_SINGLE_RULES: dict[int, Callable[[OutboxState, Entry, Any], list[CommandRecord]]] = {
+    CANCEL: apply_cancel,
+    RESOLVE: apply_resolve,
+    DISCARD: apply_discard,
+}
+
+
+def apply_many(state: OutboxState, entry: Entry, many: Many) -> list[CommandRecord]:
+    return [command for each in many.singles() for command in _SINGLE_RULES[many.entry_type](state, entry, each)]
 
 
 def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[CommandRecord]:

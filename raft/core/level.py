@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ...base.errors import ClientError, HandshakeRefused, Outcome
 
-FIRST_VERSIONS = {1: "0.1.0", 2: "0.2.0", 3: "0.3.0", 4: "0.4.0", 5: "0.5.0", 6: "0.6.0", 7: "0.7.0"}
+FIRST_VERSIONS = {1: "0.1.0", 2: "0.2.0", 3: "0.3.0", 4: "0.4.0", 5: "0.5.0", 6: "0.6.0", 7: "0.7.0", 8: "0.8.0"}
 SUPPORTED_LEVEL = max(FIRST_VERSIONS)
 
 

@@ -25,6 +25,7 @@ from fencepost.outbox.state.codec import (
     Enqueued,
     Expiry,
     Losses,
+    Many,
     OnEnd,
     OutboxEntry,
     Outcome,
@@ -79,7 +80,14 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
 
 
 def test_every_kind_of_entry_is_covered() -> None:
-    assert {type(entry) for entry, _ in SHOWN} == set(get_args(OutboxEntry))
+    assert {type(entry) for entry, _ in SHOWN} | {Many} == set(get_args(OutboxEntry))
+
+
+@pytest.mark.parametrize(("ids", "named"), [("abc", "a, b, c"), ("abcde", "a, b, c and 2 more")])
+def test_an_entry_for_many_commands_shows_its_request_once(ids: str, named: str) -> None:
+    row = entry_json(Entry(7, 3, int(EntryKind.OUTBOX), 1, encode(Many.of(Discard("", "refunded"), list(ids)))))
+    assert summary(row) == f"discard {named}: refunded"
+    assert row["content"] == {"type": "many", "request": {"type": "discard", "note": "refunded"}, "ids": list(ids)}
 
 
 @pytest.mark.parametrize(("entry", "line"), SHOWN, ids=[type(entry).__name__ for entry, _ in SHOWN])
