@@ -42,6 +42,8 @@ class CommandSummary(Struct, kw_only=True):
     """If the command is a follow-up, the id of the command whose outcome it reports."""
     discardable: bool = False
     """Whether it is a dead letter, or a follow-up whose failure waits for an operator. Nodes before 0.6.0 say false."""
+    replaced_by: str | None = None
+    """The id of the command that has replaced it."""
 
     @property
     def value(self) -> Any:

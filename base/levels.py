@@ -94,6 +94,8 @@ RESENT_LEVEL = 7
 
 MANY_LEVEL = 8
 """One entry can cancel, resolve or discard many commands."""
+REPLACEMENT_LEVEL = 8
+"""A new command can replace one that has had no effect."""
 
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 

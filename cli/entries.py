@@ -37,6 +37,7 @@ from ..outbox.state.codec import (
     Place,
     Redo,
     Redrive,
+    Replace,
     Resolve,
     Retention,
     Retry,
@@ -79,6 +80,7 @@ TYPES: dict[type, str] = {
     Redo: "redo",
     Place: "place",
     Many: "many",
+    Replace: "replace",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -174,6 +176,8 @@ def _outbox(record: OutboxEntry) -> dict[str, Any]:
     if isinstance(record, Many):
         request = {name: value for name, value in _outbox(record.request).items() if name != "id"}
         return {"type": _type_of(record), "request": request, "ids": record.ids}
+    if isinstance(record, Replace):
+        return _outbox(decode(record.submission)) | {"type": _type_of(record), "replaces": record.original_id}
     body = {"id" if name == "operation_id" else name: value for name, value in record._asdict().items()}
     if "token" in body:
         body["token"] = token_json(body["token"])
@@ -222,9 +226,10 @@ def summary(row: Mapping[str, Any]) -> str:
     """The content of :func:`entry_json` in one line."""
     content = row["content"]
     match content["type"]:
-        case "command":
+        case "command" | "replace":
             lane = f" lane {content['lane']}" if content["lane"] else ""
-            return f"command {content['id']}: {content['resource']} {content['effect']}{lane}"
+            what = f"replace {content['replaces']} by" if "replaces" in content else "command"
+            return f"{what} {content['id']}: {content['resource']} {content['effect']}{lane}"
         case "dispatch" | "outcome":
             return f"{content['type']} {content['resource']} {token_text(content['token'])}: {_attempts(content)}"
         case "activation":

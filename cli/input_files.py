@@ -12,7 +12,7 @@ import stat
 import sys
 import termios
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import IO, Any, cast
 
@@ -82,8 +82,13 @@ def open_source(source: str, stack: ExitStack) -> IO[bytes]:
     return reader
 
 
-def text_chunks(stream: Any, *, errors: str = "strict") -> Iterator[str]:
-    """Decode a buffered stream piece by piece, as it arrives. A failure to read it is raised as CommandInvalid."""
+def text_chunks(
+    stream: Any, *, errors: str = "strict", codec_for: Callable[[bytes], str] = text_encoding
+) -> Iterator[str]:
+    """Decode a buffered stream piece by piece, as it arrives. A failure to read it is raised as CommandInvalid.
+
+    ``codec_for`` chooses the codec by the first bytes.
+    """
     try:
         if stream.peek(2).startswith(b"\x1f\x8b"):
             stream = gzip.GzipFile(fileobj=cast("IO[bytes]", _AvailableBytes(stream)), mode="rb")
@@ -91,7 +96,7 @@ def text_chunks(stream: Any, *, errors: str = "strict") -> Iterator[str]:
         for magic, name in _OTHER_FORMATS.items():
             if head.startswith(magic):
                 raise CommandInvalid(f"the input is {name}; unpack or export it first")
-        yield from codecs.iterdecode(iter(lambda: stream.read1(_CHUNK_BYTES), b""), text_encoding(head), errors)
+        yield from codecs.iterdecode(iter(lambda: stream.read1(_CHUNK_BYTES), b""), codec_for(head), errors)
     except UnicodeDecodeError as error:
         raise CommandInvalid(f"the input is not {error.encoding.upper()} text; save it as UTF-8") from error
     except (OSError, EOFError, zlib.error) as error:

@@ -13,6 +13,7 @@ import msgspec
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
 from ..api.handlers.binding import BindingCalls
+from ..api.handlers.checks import CheckCalls
 from ..api.handlers.commands import CommandCalls
 from ..api.handlers.credentials import CredentialCalls
 from ..api.handlers.fences import FenceCalls, ModeCalls
@@ -408,6 +409,7 @@ class WiredNode:
             CommandCalls(
                 loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
             ),
+            CheckCalls(loop, self.machine, lambda: self.service, self.identity.incarnation, self.levels.require),
             rows,
             records,
             BindingCalls(effects, rows.require_leader),

@@ -24,7 +24,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.operator_requests import may_be_discarded
 from ...outbox.state.receipt import enqueuing_entry, was_invalid
 from ...outbox.state.record import TERMINAL, CommandRecord
-from ...outbox.state.revival import may_be_revived
+from ...outbox.state.revival import may_be_revived, replaced_by
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...outbox.status import Finding, ResourceStatus
 from ...raft.core.configuration import Configuration
@@ -322,6 +322,7 @@ class NodeQueries:
             cancel_asked_ns=command.cancel_ns or None,
             follows=origin_of(command),
             discardable=may_be_discarded(self.machine, command),
+            replaced_by=replaced_by(command) or None,
         )
 
     def _is_scheduled(self, command: CommandRecord) -> bool:

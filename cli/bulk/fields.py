@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+import difflib
+import re
+import shlex
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ...base.errors import CommandInvalid
 from ...base.values import shown
+from ..app import UsageProblem
 from .paths import MISSING, find, similar_path
 
 _CONSEQUENCES = {"lane": "the commands are not ordered", "metadata": "the commands lack that metadata"}
@@ -30,6 +34,79 @@ class Fields:
     shared_metadata: dict[str, str] = field(default_factory=dict)
     """Metadata that every command gets. Like ``trace``, this field holds literal values rather than paths."""
     trace: dict[str, str] = field(default_factory=dict)
+    columns: dict[str, str] = field(default_factory=dict)
+    """For each field that ``--map`` names, the column that it is taken from."""
+
+    def mapped(self, columns: dict[str, str]) -> Fields:
+        """A copy with these columns. An option may name a mapped column by its old name or by its new one."""
+        renamed = {column: name for name, column in columns.items() if column not in columns}
+        operation_id, lane, payload, *metadata = (
+            renamed.get(path, path) for path in (self.operation_id, self.lane, self.payload, *self.metadata)
+        )
+        return replace(
+            self, operation_id=operation_id, lane=lane, payload=payload, metadata=tuple(metadata), columns=columns
+        )
+
+    def column(self, path: str) -> str:
+        """What the input calls this field."""
+        return self.columns.get(path, path)
+
+    def renamed(self, value: Any, *, is_csv: bool) -> Any:
+        """The record with its fields' new names. Raises :class:`CommandInvalid`, or :class:`FieldMissing` for CSV."""
+        if not isinstance(value, dict):
+            return value
+        taken = self.columns.values()
+        result = {key: each for key, each in value.items() if key not in taken}
+        for name, column in self.columns.items():
+            if column in value and name in result:
+                problem = f"--map would give two fields the name {name!r}; map the input's own {name!r} to another name"
+                raise FieldMissing(problem) if is_csv else CommandInvalid(problem)
+            if column in value:
+                result[name] = value[column]
+            elif is_csv:
+                similar = likeliest(column, value)
+                hint = f"did you mean {similar!r}?" if similar else f"its columns are {shown(list(value))}"
+                raise FieldMissing(f"the CSV header has no {column!r}, which --map names; {hint}")
+        return result
+
+
+def mapping_option(pairs: Iterable[str]) -> dict[str, str]:
+    """The values of ``--map``. Raises :class:`UsageProblem`."""
+    columns: dict[str, str] = {}
+    for pair in pairs:
+        name, _, column = (each.strip() for each in pair.partition("="))
+        if not name or not column:
+            raise UsageProblem(f"--map {pair!r} is not FIELD=COLUMN; nothing was sent")
+        if columns.setdefault(name, column) != column:
+            raise UsageProblem(f"--map names two columns for the field {name!r}; nothing was sent")
+    return columns
+
+
+def likeliest(name: str, columns: Iterable[str]) -> str:
+    """The column whose name is most like this one, apart from letter case and punctuation. Empty if none is like it."""
+    wanted = _words(name)
+
+    def likeness(column: str) -> float:
+        words = _words(column)
+        ratio = difflib.SequenceMatcher(None, "".join(wanted), "".join(words)).ratio()
+        return ratio + (0.6 if wanted and words and ({*wanted} <= {*words} or {*words} <= {*wanted}) else 0)
+
+    best = max(columns, key=likeness, default="")
+    return best if likeness(best) >= 0.6 else ""
+
+
+def _words(name: str) -> list[str]:
+    return re.findall(r"[^\W_]+", name.casefold())
+
+
+def map_suggestion(missing: list[str], columns: list[str]) -> str:
+    """The options that would take the missing fields from the likeliest of these columns."""
+    options, free = [], list(columns)
+    for name in missing:
+        if column := likeliest(name, free):
+            free.remove(column)
+        options.append(shlex.join(("--map", f"{name}={column or 'COLUMN'}")))
+    return " ".join(options)
 
 
 class FieldMissing(CommandInvalid):

@@ -13,6 +13,7 @@ from typing import IO, Self
 from ...base.errors import CommandInvalid
 from ...base.values import dumps, shown
 from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, text_chunks
+from .layout import Layout, Table
 from .sums import Cells, CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
@@ -42,12 +43,17 @@ _SCANNER = json.JSONDecoder(parse_float=str, parse_int=str)
 
 
 def records(
-    stream: IO[bytes], id_field: str, *, other_fields: Sequence[str] = (), allow_sums: bool = False
+    stream: IO[bytes],
+    id_field: str,
+    *,
+    other_fields: Sequence[str] = (),
+    allow_sums: bool = False,
+    layout: Layout | None = None,
 ) -> Generator[Record, None, None]:
     """Yield each record as soon as it is complete. If the rest is unreadable, the last record carries that error."""
-    number = 0
+    number, layout = 0, layout or Layout()
     try:
-        chunks = text_chunks(stream, errors="surrogateescape")
+        chunks = text_chunks(stream, errors="surrogateescape", codec_for=layout.codec_for)
         start = ""
         while _UNDECIDED.fullmatch(start) and len(start) < _PREAMBLE_CHARACTERS_MAX and (more := next(chunks, "")):
             start += more
@@ -58,7 +64,7 @@ def records(
             found = enumerate(_elements(chunks), 1)
         else:
             found = _by_line(
-                _lines(chunks), id_field, other_fields, allow_sums, _LABEL_ROWS_MAX if stream.seekable() else 1
+                _lines(chunks), id_field, other_fields, allow_sums, _LABEL_ROWS_MAX if stream.seekable() else 1, layout
             )
         for number, record in found:
             yield number, record
@@ -86,7 +92,7 @@ def _lines(chunks: Iterator[str]) -> Iterator[str]:
 
 
 def _by_line(
-    lines: Iterator[str], id_field: str, other_fields: Sequence[str], allow_sums: bool, ahead: int
+    lines: Iterator[str], id_field: str, other_fields: Sequence[str], allow_sums: bool, ahead: int, layout: Layout
 ) -> Iterator[Record]:
     """The first line that starts like JSON, or is a CSV header with the id column, decides the format.
 
@@ -111,7 +117,9 @@ def _by_line(
                     lines = chain(read, lines)
                     if is_labels:
                         break
-                rows = _csv_rows(head, lines, header, names, delimiter)
+                is_padded = line.count(f"{delimiter} ") == line.count(delimiter) > 0
+                layout.table = Table(head, header, delimiter, is_padded)
+                rows = _csv_rows(layout.table, lines, names, layout.rows)
                 rows = rows if allow_sums else without_sums(rows, id_field)
                 return ((number, row if isinstance(row, CommandInvalid) else CsvRecord(row)) for number, row in rows)
     if first := next(filter(str.strip, head), "").strip():
@@ -194,39 +202,48 @@ def _elements(chunks: Iterator[str]) -> Iterator[str]:
 
 
 def _csv_rows(
-    head: list[str], lines: Iterable[str], header: list[str], names: list[str], delimiter: str
+    table: Table, lines: Iterable[str], names: list[str], copies: dict[int, str | list[str]] | None
 ) -> Iterator[CsvRow]:
     """Convert each CSV row to an object of strings. Guessing types would turn the postcode 01234 into a number.
 
-    ``header`` has the columns as the file spells them, and ``names`` as the objects do.
+    ``names`` has the columns as the objects spell them. ``copies`` is ``Layout.rows``.
     """
+    head, header, delimiter, is_padded = table
+    left_out = {names[at] for at in table.result_positions}
     if twice := next((name for name in names if name and names.count(name) > 1), ""):
         raise CommandInvalid(f"the CSV header has the column {shown(twice)} twice")
     for number, line in enumerate(head[:-1], 1):
         if line.strip(f"{delimiter} \r\n") and not line.startswith("sep="):
             yield number, CommandInvalid("the line is above the CSV header")
     size = 0
+    written: list[str] = []
 
     def bounded() -> Iterator[str]:
         nonlocal size
         for line in lines:
             if (size := size + len(line)) > RECORD_CHARACTERS_MAX:
                 raise csv.Error(f"a row is {TOO_LONG}")
+            written.append(line)
             yield line
 
-    padded = head[-1].count(f"{delimiter} ") == head[-1].count(delimiter) > 0
     csv.field_size_limit(RECORD_CHARACTERS_MAX)
-    reader = csv.reader(bounded(), delimiter=delimiter, strict=True, skipinitialspace=padded)
+    reader = csv.reader(bounded(), delimiter=delimiter, strict=True, skipinitialspace=is_padded)
     try:
         for cells in reader:
-            number, size = len(head) + reader.line_num, 0
+            number, size, text = len(head) + reader.line_num, 0, "".join(written)
+            written.clear()
             if not any(stripped := [cell.strip("\ufeff \t") for cell in cells]) or stripped == header:
                 continue
+            if copies is not None:
+                copies[number] = text if len(cells) == len(names) and not left_out else cells
             if len(cells) != len(names):
                 yield number, CommandInvalid(f"the CSV row has {len(cells)} fields and the header {len(names)}")
             elif any(cell and not name for name, cell in zip(names, cells, strict=True)):
                 yield number, CommandInvalid("the CSV row has a value in a column without a name")
             else:
-                yield number, {name: cell for name, cell in zip(names, cells, strict=True) if name}
+                yield (
+                    number,
+                    {name: cell for name, cell in zip(names, cells, strict=True) if name and name not in left_out},
+                )
     except csv.Error as error:
         raise CommandInvalid(f"invalid CSV: {error}; the rest was not read") from error

@@ -14,29 +14,30 @@ import errno
 import fcntl
 import json
 import os
-from collections.abc import Callable
+import sqlite3
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from ...api.commands import CommandDetail
-from ...base.errors import ConfigurationError, NotFound, OutcomeUnknown
+from ...base.errors import ConfigurationError, NotFound
 from ...base.fsync import fsync
 from ...base.principal import PermissionDenied
-from ...outbox.state.codec import Command, digest, digest_fields
+from ...base.values import dumps
+from ...outbox.state.codec import digest, digest_fields
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import TERMINAL
 from ...transport.client.api import Client
+from .rows import Row
+from .scratch import scratch_database
+from .summary import Fate, Status, Unconfirmed
 
 _HEAD = {"fencepost": "bulk-journal", "version": 1}
-
-
-_Key = tuple[str, str]
-"""An operation id and the digest of its command."""
-
-
-class Unconfirmed(OutcomeUnknown):
-    """The resume file has an outcome for a command that the cluster does not know."""
+_SCHEMA = """CREATE TABLE lines (
+    id TEXT, digest TEXT, cluster TEXT, incarnation INTEGER, fate TEXT, ran_as TEXT,
+    state TEXT, result TEXT, error TEXT, PRIMARY KEY (id, digest, cluster, incarnation)) WITHOUT ROWID"""
+_FORGOTTEN = "the resume file has no more details, and the cluster does not give them"
 
 
 class _Owner(NamedTuple):
@@ -46,29 +47,50 @@ class _Owner(NamedTuple):
     incarnation: int = 0
 
 
+class Recorded(NamedTuple):
+    """What the resume file says of one line of the input."""
+
+    operation_id: str
+    """The id under which the command has run."""
+    fate: Fate
+    status: Status | None
+    """It is only recorded by a run that writes a results file."""
+    is_own: bool = True
+    """False if it may have been recorded in another history than this cluster's."""
+    is_unnamed: bool = False
+    """Whether a release that did not name the cluster has recorded the same fate."""
+    is_believed: bool = False
+    """Whether the cluster need not be asked."""
+
+
 class Journal:
     """An open resume file, which stays locked until ``stack`` closes.
 
-    Entries are keyed by operation id and digest. So an input line that has changed is submitted again, and the cluster
-    reports the conflict.
+    Entries are keyed by the line's id and digest. So an input line that has changed is submitted again, and the cluster
+    reports the conflict. With ``keeps_results``, each line's status is recorded too, or else fetched from the cluster.
     """
 
-    def __init__(self, path: Path, client: Client, warn: Callable[[str], None], stack: ExitStack) -> None:
+    def __init__(
+        self, path: Path, client: Client, warn: Callable[[str], None], stack: ExitStack, *, keeps_results: bool
+    ) -> None:
         self._client = client
         self._warn = warn
+        self._keeps_results = keeps_results
         self._writable = True
         self._path = path
-        self._fates: dict[_Owner, dict[_Key, str]] = {}
+        self._lines = scratch_database(_SCHEMA, stack)
+        self._last_ids: dict[_Owner, str] = {}
+        """For each owner in the file, the id of the last command that it has recorded."""
         self._owner = _Owner()
-        self._unchecked: dict[_Key, str] = {}
-        """The fates that may have been recorded in another history than this cluster's."""
+        self._is_founded_again = False
         self._has_forgotten = True
         """Whether the cluster may have forgotten a finished command."""
         try:
             self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
             stack.callback(os.close, self._fd)
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            data = self._path.read_bytes()
+            with self._path.open("rb") as file:
+                self._read(file)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 self._stop_writing(error)
@@ -76,7 +98,6 @@ class Journal:
             locked = isinstance(error, BlockingIOError)
             reason = "another submission uses it" if locked else error.strerror or str(error)
             raise ConfigurationError(f"--resume-file {self._path}: {reason}; nothing was sent") from error
-        self._read(data)
         stack.callback(self._sync)
 
     def _sync(self) -> None:
@@ -89,54 +110,69 @@ class Journal:
     async def bind(self) -> None:
         """Find out which lines are about the client's cluster. Call it before any other method."""
         self._owner = owner = _Owner(*await self._client.identity())
-        if not self._fates:
+        if not self._last_ids:
             return
         with suppress(PermissionDenied):
             self._has_forgotten = (await self._client.status()).outbox.forgotten > 0
-        last = next(reversed(self._fates.get(owner, {})), None)
-        if last and not self._has_forgotten and await self._look_up(last[0]) is None:
-            self._unchecked = self._fates.pop(owner)  # The cluster was founded again under the same id.
-        for other in sorted(self._fates.keys() - {owner}):
-            if other.cluster in ("", owner.cluster):
-                self._unchecked |= self._fates[other]
-            else:
-                self._warn(f"--resume-file {self._path}: the lines from cluster {other.cluster} do not count here")
+        if (last := self._last_ids.get(owner)) and not self._has_forgotten:
+            self._is_founded_again = await self._look_up(last) is None
+        for cluster in sorted({other.cluster for other in self._last_ids} - {"", owner.cluster}):
+            self._warn(f"--resume-file {self._path}: the lines from cluster {cluster} do not count here")
 
-    def fate(self, command: Command) -> str | None:
-        """How the command ended in an earlier run on this cluster, or None. A failure has to be checked."""
-        fate = self._fates.get(self._owner, {}).get(_key(command))
-        return None if fate == "failed" else fate
+    def recall(self, row: Row) -> Recorded | None:
+        """How the row has ended in an earlier run. Unless that ``is_believed``, :meth:`confirm` has to check it."""
+        if not self._last_ids:
+            return None
+        found = self._lines.execute(
+            "SELECT cluster, incarnation, fate, ran_as, state, result, error FROM lines"
+            " WHERE id = ? AND digest = ? AND cluster IN ('', ?) ORDER BY cluster, incarnation",
+            (*_key(row), self._owner.cluster),
+        ).fetchall()
+        if not found:
+            return None
+        own = [] if self._is_founded_again else [each for each in found if each[:2] == self._owner]
+        _, _, fate, ran_as, *details = (own or found)[-1]
+        forecast = row.forecast
+        if fate == Fate.FAILED and forecast and (forecast.replaces or (forecast.state and forecast.id != ran_as)):
+            return None  # The command that has failed is being replaced, or has been.
+        status = Status(*details) if details[0] else None
+        is_believed = bool(own) and fate != Fate.FAILED and (status is not None or not self._keeps_results)
+        return Recorded(ran_as, Fate(fate), status, bool(own), found[0][:3] == (*_Owner(), fate), is_believed)
 
-    async def checked_fate(self, line: int, command: Command) -> str | None:
-        """A failure, or a fate from elsewhere, if this cluster confirms it. None means: submit the command.
+    async def confirm(self, row: Row, recorded: Recorded) -> Recorded | None:
+        """What was recorded, with the command's present status, if it still stands. None means: submit the command.
 
         Raises :class:`Unconfirmed` if the cluster may have executed and then forgotten the command, because
         submitting it could then execute it twice.
         """
-        key = _key(command)
-        if self._fates.get(self._owner, {}).get(key) == "failed":
-            # The command may have been redriven or resolved since. If it cannot be looked up, its failure stands.
-            with suppress(PermissionDenied):
-                found = await self._look_up(command.operation_id)
-                if found and found.state not in TERMINAL - {CommandState.SUCCEEDED}:
-                    return None
-            return "failed"
-        if (fate := self._unchecked.get(key)) is None:
+        try:
+            found = await self._look_up(recorded.operation_id)
+        except PermissionDenied:
+            if not recorded.is_own:
+                raise
+            found = None
+        is_failure = recorded.fate is Fate.FAILED
+        if found is None:
+            if recorded.is_own or (self._has_forgotten and recorded.is_unnamed):
+                state = CommandState.FAILED if is_failure else CommandState.SUCCEEDED
+                return recorded._replace(status=recorded.status or Status(state, "", _FORGOTTEN))
+            # Under another id than before, the resource would not recognise a repeat.
+            if self._has_forgotten or (recorded.operation_id != row.command.operation_id and not is_failure):
+                raise Unconfirmed(
+                    f"the resume file says {recorded.fate}, but this cluster has never had the command, or has "
+                    "forgotten it; check the resource, because a run without --resume-file submits it as a new command"
+                )
             return None
-        found = await self._look_up(command.operation_id)
-        if found is None and self._has_forgotten:
-            if self._fates.get(_Owner(), {}).get(key) == fate:
-                return fate
-            raise Unconfirmed(
-                f"the resume file says {fate}, but this cluster has never had the command, or has forgotten it; "
-                "check the resource, because a run without --resume-file submits it as a new command"
-            )
-        if found is None or found.state is not CommandState.SUCCEEDED or fate == "failed":
+        status = Status(found.state, "" if found.result is None else dumps(found.result), found.error or "")
+        confirmed = recorded._replace(status=status)
+        if recorded.is_own:
+            # A failed command may have been redriven or resolved since.
+            return None if is_failure and found.state not in TERMINAL - {CommandState.SUCCEEDED} else confirmed
+        stored = digest_fields(found.resource, found.effect, found.lane or "", found.payload.encode())
+        if found.state is not CommandState.SUCCEEDED or is_failure or stored != digest(row.command):
             return None
-        if digest_fields(found.resource, found.effect, found.lane or "", found.payload.encode()).hex() != key[1]:
-            return None
-        self.record(line, command, fate)
-        return fate
+        self.record(row, confirmed)
+        return confirmed
 
     async def _look_up(self, operation_id: str) -> CommandDetail | None:
         try:
@@ -144,32 +180,42 @@ class Journal:
         except NotFound:
             return None
 
-    def record(self, line: int, command: Command, fate: str) -> None:
-        key = _key(command)
-        self._fates.setdefault(self._owner, {})[key] = fate
-        self._append({"line": line, "id": key[0], "digest": key[1], "fate": fate, **self._owner._asdict()})
+    def record(self, row: Row, recorded: Recorded) -> None:
+        own_id, own_digest = _key(row)
+        entry = {"line": row.line, "id": own_id, "digest": own_digest, "fate": recorded.fate, **self._owner._asdict()}
+        if recorded.operation_id != own_id:
+            entry["ran_as"] = recorded.operation_id
+        if self._keeps_results:
+            entry["status"] = recorded.status
+        self._append(entry)
 
-    def _read(self, data: bytes) -> None:
-        whole, newline, rest = data.rpartition(b"\n")
-        lines = whole.split(b"\n") if newline else []
-        if not lines:
-            if rest and not json.dumps(_HEAD).encode().startswith(rest):
+    def _read(self, file: IO[bytes]) -> None:
+        head = file.readline(1024)
+        if not head.endswith(b"\n"):
+            if not json.dumps(_HEAD).encode().startswith(head):
                 raise self._not_ours()
             os.ftruncate(self._fd, 0)
             self._append(dict(_HEAD))
             return
         try:
-            if json.loads(lines[0]) != _HEAD:
+            if json.loads(head) != _HEAD:
                 raise self._not_ours()
-            for line in lines[1:]:
-                if line:
-                    entry = json.loads(line)
-                    owner = _Owner(entry.get("cluster", ""), entry.get("incarnation", 0))
-                    self._fates.setdefault(owner, {})[entry["id"], entry["digest"]] = entry["fate"]
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            self._lines.executemany("REPLACE INTO lines VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", self._entries(file))
+        except sqlite3.OperationalError as error:
+            raise ConfigurationError(f"--resume-file {self._path}: its temporary copy failed: {error}") from error
+        except (ValueError, KeyError, TypeError, AttributeError, sqlite3.Error) as error:
             raise self._not_ours() from error
-        if rest:
-            os.ftruncate(self._fd, len(whole) + 1)
+
+    def _entries(self, file: IO[bytes]) -> Iterator[tuple[object, ...]]:
+        for line in file:
+            if not line.endswith(b"\n"):
+                os.ftruncate(self._fd, file.tell() - len(line))
+            elif line != b"\n":
+                entry = json.loads(line)
+                owner = _Owner(entry.get("cluster", ""), entry.get("incarnation", 0))
+                self._last_ids[owner] = ran_as = entry.get("ran_as", entry["id"])
+                status = Status(*entry.get("status", ("",)))
+                yield entry["id"], entry["digest"], *owner, Fate(entry["fate"]).value, ran_as, *status
 
     def _not_ours(self) -> ConfigurationError:
         return ConfigurationError(
@@ -191,5 +237,5 @@ class Journal:
         self._warn(f"--resume-file {self._path}: {error.strerror}; continuing without it, and a rerun is still safe")
 
 
-def _key(command: Command) -> _Key:
-    return command.operation_id, digest(command).hex()
+def _key(row: Row) -> tuple[str, str]:
+    return row.own_id or row.command.operation_id, digest(row.command).hex()

@@ -10,15 +10,18 @@ from ..spaces import outer_space_warning
 from .fields import FieldCheck, Fields
 from .numbers import is_error_value, is_formatted_number
 from .rows import Refusal, Row
+from .summary import Summary
 
 _ROUNDED = re.compile(r"\d(?:[.,]\d+)?[Ee]\+\d+")
+_DATE = re.compile(r"\s*(0?[1-9]|1[0-2])([/.-]) ?(0?[1-9]|1[0-2])\2 ?(?:19|20)?\d\d(?:\s*|[ T,]+\d\d?[:.]\d\d.*)")
+"""A date that begins with two numbers of which either could be the month."""
 
 
 async def with_warnings(
-    rows: AsyncIterator[Row | Refusal], check: FieldCheck, warn: Callable[[str], None], formatted: list[str]
+    rows: AsyncIterator[Row | Refusal], check: FieldCheck, warn: Callable[[str], None], summary: Summary
 ) -> AsyncIterator[Row | Refusal]:
-    """Pass the rows on. The CSV columns that have formatted numbers or error values are added to ``formatted``."""
-    empty, oddities = True, _Oddities(check.fields, warn, formatted)
+    """Pass the rows on. The CSV columns that have odd numbers or dates are noted in ``summary``."""
+    empty, oddities = True, _Oddities(check.fields, warn, summary)
     async for row in rows:
         empty = False
         if isinstance(row, Row):
@@ -32,12 +35,14 @@ async def with_warnings(
 class _Oddities:
     """Reports each kind of oddity once for each field, at the first line that has it."""
 
-    def __init__(self, fields: Fields, warn: Callable[[str], None], formatted: list[str]) -> None:
-        self._fields, self._warn, self._formatted = fields, warn, formatted
+    def __init__(self, fields: Fields, warn: Callable[[str], None], summary: Summary) -> None:
+        self._fields, self._warn, self._summary = fields, warn, summary
+        self._names = (fields.column(fields.operation_id), fields.column(fields.lane))
+        self._payload = fields.column(fields.payload)
         self._told: set[tuple[str, str]] = set()
 
     def look_at(self, row: Row) -> None:
-        own_id = row.command.operation_id.removeprefix(self._fields.id_prefix)
+        own_id = (row.own_id or row.command.operation_id).removeprefix(self._fields.id_prefix)
         if _ROUNDED.fullmatch(own_id):
             text = f"the id {row.command.operation_id} looks like a number that a spreadsheet has rounded"
             self._tell(row, "rounded", "id", f"{text}, so different rows may share it; export that column as text")
@@ -48,17 +53,19 @@ class _Oddities:
             self._look_at_cell(row, column, cell)
 
     def _look_at_cell(self, row: Row, column: str, cell: str) -> None:
-        fields = self._fields
-        is_name = column in (fields.operation_id, fields.lane)
-        is_data = column == fields.payload if fields.payload else not is_name
+        is_name, noted = column in self._names, self._summary.formatted_numbers
+        is_data = column == self._payload if self._payload else not is_name
         if (is_data or is_name) and is_error_value(cell):
             kind, advice = "a spreadsheet's error", "correct the cell, and export the file again"
         elif is_data and ("a formatted number", column) not in self._told and is_formatted_number(cell):
             kind, advice = "a formatted number", "if the effect needs a number, write it like 1234.50"
+        elif is_data and (date := _DATE.fullmatch(cell)) and int(date[1]) != int(date[3]):
+            kind, noted = "a date whose day and month can be swapped", self._summary.ambiguous_dates
+            advice = "the target decides which comes first, so write it like 2027-01-31"
         else:
             return
-        if column not in self._formatted:
-            self._formatted.append(column)
+        if column not in noted:
+            noted.append(column)
         text = f"{shown(column)} is {shown(cell)}, which looks like {kind} and is sent as that text; {advice}"
         self._tell(row, kind, column, text)
 

@@ -12,7 +12,8 @@ from typing import IO
 from ..app import in_background
 from ..output import Renderer
 from .formats import records
-from .run import Fate, Summary
+from .layout import Layout
+from .summary import Fate, Summary
 
 _REFRESH_S = 0.1
 LINE_EVERY_S = 2.0
@@ -30,7 +31,7 @@ def progress_display(
 
 
 def text(summary: Summary) -> str:
-    named = [f"{summary.fates[fate]} {fate.value.replace('_', ' ')}" for fate in Fate if summary.fates[fate]]
+    named = [f"{summary.fates[fate]} {fate.words}" for fate in Fate if summary.fates[fate]]
     return ", ".join(named) or "nothing finished yet"
 
 
@@ -60,17 +61,20 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
             progress.update(bar, completed=summary.fates.total(), description=text(summary), refresh=True)
 
 
-def count_records(stream: IO[bytes], id_field: str) -> int | None:
-    """The number of records in a regular file. Returns None for a pipe, or if a record is unreadable or too large."""
+def is_regular_file(stream: IO[bytes]) -> bool:
     try:
-        if not stat.S_ISREG(os.fstat(stream.fileno()).st_mode):
-            return None
-        start = stream.tell()
+        return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
     except (OSError, ValueError):
+        return False
+
+
+def count_records(stream: IO[bytes], id_field: str, encoding: str = "") -> int | None:
+    """The number of records in a regular file. Returns None for a pipe, or if a record is unreadable or too large."""
+    if not is_regular_file(stream):
         return None
-    found = 0
+    start, found = stream.tell(), 0
     try:
-        with closing(records(stream, id_field, allow_sums=True)) as read:
+        with closing(records(stream, id_field, allow_sums=True, layout=Layout(encoding))) as read:
             for _, record in read:
                 if not isinstance(record, str):
                     return None

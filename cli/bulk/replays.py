@@ -1,10 +1,30 @@
-"""Tells the commands that a run has sent twice, as after a failover, from those that the cluster had before."""
+"""Sends a run's commands, and tells those that it has sent twice, as after a failover, from those of earlier runs."""
 
 from __future__ import annotations
 
 from ...outbox.requests import Answer, Wait
-from ...outbox.state.codec import Command
+from ...outbox.state.codec import Command, CommandWithMetadata, Replace, encode
+from ...transport.client.api import submit_replacement
 from ..payload import ReplayingRounded
+
+
+class Replacement(CommandWithMetadata):
+    """A command that may only be created in place of another one. ``entry`` is what must be sent for it."""
+
+    entry: Replace
+
+    @classmethod
+    def of(cls, command: Command, original_id: str, *, also_if_stopped: bool) -> Replacement:
+        made = tuple.__new__(cls, command)
+        made.metadata, made.entry = command.metadata, Replace(encode(command), original_id, also_if_stopped)
+        return made
+
+
+class Sender(ReplayingRounded):
+    async def submit(self, command: Command, *, wait: Wait, timeout_s: float | None = None) -> Answer:
+        if type(command) is Replacement:
+            return await submit_replacement(self._client, command, command.entry, wait)
+        return await super().submit(command, wait=wait, timeout_s=timeout_s)
 
 
 class OwnRepeats:
@@ -16,7 +36,7 @@ class OwnRepeats:
     enough for a summary, but not for the ``replayed`` that the client gives to programs.
     """
 
-    def __init__(self, client: ReplayingRounded, last_index: int) -> None:
+    def __init__(self, client: Sender, last_index: int) -> None:
         """``last_index`` is the end of the leader's log before the run, or 0 if that is not known."""
         self._client = client
         self._start_index = last_index

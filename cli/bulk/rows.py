@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from ...api.checks import Forecast
 from ...base.errors import CommandInvalid, FencepostError
 from ...base.values import encode, shown
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
@@ -15,9 +16,11 @@ from ..payload import parse_json
 from .fields import FieldCheck, FieldMissing, lack
 from .formats import CsvRecord, Record
 from .paths import MISSING, find, has_field, similar_path
+from .summary import Ending, Fate, concerns_one_line
 from .sums import Cells
 
 _READ_AHEAD = 1024
+_BATCH_MAX = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,19 +31,29 @@ class Row:
     command: Command
     cells: Cells | None = None
     """If the line is a CSV row, its values by column."""
+    own_id: str = ""
+    """The id that the line gives, if the leader was asked. The command has another if it stands for a replacement."""
+    forecast: Forecast | None = None
+    is_repeat: bool = False
+    """Whether an earlier line is known to have the same command."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """An invalid line of the input. Nothing is sent for it."""
+    """A line for which nothing is sent, because it is invalid or could not be looked up."""
 
     line: int
     operation_id: str
     error: FencepostError
     stops_run: bool = False
 
+    @property
+    def ending(self) -> Ending:
+        fate = Fate.REFUSED if concerns_one_line(self.error) else Fate.NOT_SUBMITTED
+        return Ending(self.line, self.operation_id, fate, self.error)
 
-def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str, check: FieldCheck) -> Row | Refusal:
+
+def parse_row(resource: str, effect: str, check: FieldCheck, line: int, text: str | CommandInvalid) -> Row | Refusal:
     """Parse one record as a command for ``resource`` and ``effect``."""
     if isinstance(text, CommandInvalid):
         return Refusal(line, "", text)
@@ -49,8 +62,11 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
         try:
             text.encode()
         except UnicodeEncodeError as error:
-            raise CommandInvalid(f"not UTF-8 at character {error.start + 1}; save the file as UTF-8") from error
+            advice = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
+            raise CommandInvalid(f"not UTF-8 at character {error.start + 1}; {advice}") from error
         value = parse_json(text)
+        if fields.columns:
+            value = fields.renamed(value, is_csv=is_csv)
         operation_id = fields.id_prefix + _name(value, fields.operation_id, "id")
         check.record(line, value, is_csv=is_csv)
         has_lane = fields.lane and (fields.lane_required or find(value, fields.lane) not in (MISSING, None, ""))
@@ -89,8 +105,8 @@ def _metadata(value: Any, paths: tuple[str, ...], is_csv: bool) -> dict[str, str
     return {key: str(each) if type(each) is int else each for key, each in given.items()}
 
 
-async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:
-    """Iterate without blocking the loop.
+async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[list[Record], None]:
+    """Iterate without blocking the loop, in batches of the records that have arrived.
 
     A daemon thread reads a bounded amount ahead, so that an idle pipe blocks neither the loop nor the exit.
     """
@@ -120,8 +136,13 @@ async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:
         hand_over(None)
 
     threading.Thread(target=read, name="bulk-input", daemon=True).start()
-    while (item := await queue.get()) is not None:
-        if isinstance(item, Exception):
-            raise item
-        room.release(weight(item))
-        yield item
+    batch: list[Record] = []
+    while isinstance(item := await queue.get(), tuple):
+        batch.append(item)
+        if queue.empty() or len(batch) == _BATCH_MAX:
+            room.release(sum(map(weight, batch)))
+            yield batch
+            batch = []
+    yield batch
+    if item is not None:
+        raise item

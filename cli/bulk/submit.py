@@ -2,34 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import shlex
-from collections.abc import AsyncIterator
-from contextlib import ExitStack, nullcontext
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import IO, Any
 
-from ...base.errors import FencepostError
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, check_command
-from ...transport.client.api import Client, restart_timeouts, use_strict_lanes, watch_unsure_replays
-from ..app import CLIENT_TIMEOUT_S, Session, run_async
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import TERMINAL
+from ...transport.client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
+from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option
-from ..payload import ReplayingRounded
 from ..scheduled import not_due, scheduled_beyond
 from ..unknown_names import warning_if_unknown
-from .dry_run import DryRun
-from .fields import FieldCheck, Fields
+from .fields import FieldCheck, Fields, mapping_option
+from .forecasts import Forecaster, Rehearsal
 from .formats import records
 from .journal import Journal
+from .layout import Layout
 from .oddities import with_warnings
-from .progress import count_records, progress_display
-from .replays import OwnRepeats
+from .progress import count_records, is_regular_file, progress_display
+from .replays import OwnRepeats, Sender
+from .report import Report
+from .results import Results
 from .rows import Refusal, Row, parse_row, read_ahead
-from .run import BulkRun, Fate, Summary
+from .run import BulkRun
+from .summary import Ending, Fate, Status, Summary
 from .target import Target, with_checked_header
-
-PROBLEMS_SHOWN = 20
 
 
 def submit_bulk(session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]) -> int:
@@ -43,134 +47,161 @@ def submit_bulk(session: Session, resource: str, effect: str, source: str, wait:
         metadata=options["metadata_field"],
         shared_metadata=metadata_option(options["metadata"]),
         trace=environment_trace(),
-    )
+    ).mapped(mapping_option(options["map"]))
     # Report an invalid name or prefix once, not for every line.
     check_command(Command(f"{fields.id_prefix}-", resource, effect, "", b""))
     with ExitStack() as stack:
         # Whatever may block is done before the event loop starts, because it would keep the loop from handling signals.
-        stream = open_source(source, stack)
-        total = None if session.render.quiet else count_records(stream, fields.operation_id)
-        client = session.client(timeout_s=CLIENT_TIMEOUT_S)
-        file = None if options["dry_run"] else options["resume_file"]
-        journal = None if file is None else Journal(file, client, session.render.warning, stack)
-        others = (fields.lane, fields.payload, *fields.metadata)
-        found = records(stream, fields.operation_id, other_fields=others, allow_sums=options["allow_sums"])
-        check = FieldCheck(fields, session.render.warning)
-        rows = (parse_row(at, text, resource, effect, check) async for at, text in read_ahead(found))
-        return run_async(lambda: _submit(session, client, resource, effect, check, rows, total, journal, wait, options))
-
-
-async def _submit(
-    session: Session,
-    client: Client,
-    resource: str,
-    effect: str,
-    check: FieldCheck,
-    rows: AsyncIterator[Row | Refusal],
-    total: int | None,
-    journal: Journal | None,
-    wait: Wait,
-    options: dict[str, Any],
-) -> int:
-    render, dry_run, timeout_s = session.render, options["dry_run"], session.settings.timeout_s(CLIENT_TIMEOUT_S)
-    shown = 0
-    away: set[str] = set()
-
-    def on_problem(line: int, identity: str, error: FencepostError, fate: Fate) -> None:
-        nonlocal shown
-        if fate is Fate.NOT_SUBMITTED:
-            # All lines in flight get the same cluster error: show it once.
-            if error.code in away:
-                return
-            away.add(error.code)
-        shown += 1
-        if shown <= PROBLEMS_SHOWN and not render.machine:
-            name = f" {identity}" if identity else ""
-            render.warning(f"line {line}{name}: {fate.value.replace('_', ' ')}: {error.code}: {error.message}")
-
-    async def is_scheduled(command: Command, committed: Answer) -> bool:
-        not_before_ns = await scheduled_beyond(client, command, committed, timeout_s)
-        if not_before_ns and options["wait_is_chosen"]:
-            raise not_due(command.operation_id, not_before_ns)
-        return bool(not_before_ns)
-
-    cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
-    names = (
-        nullcontext()
-        if dry_run
-        else warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
-    )
-    async with client, names:
-        use_strict_lanes(client)
-        check_names = options["check_names"]
-        target = await Target.look_up(client, resource, effect, timeout_s, needed=check_names)
-        if dry_run and target.unknown_name:
-            render.warning(target.unknown_name)
-        elif dry_run and target.failure:
-            render.warning(f"the payloads are not compared with the effect: {target.failure}")
-        if not dry_run and not options["allow_missing_fields"]:
-            rows = with_checked_header(rows, target, client, render.warning)
-        submitter = DryRun(target, check_names=check_names) if dry_run else _submitter(session, client, target)
-        asks = is_scheduled if wait is Wait.DONE and target.may_have_scheduled else None
-        # A slow target may need longer than the default timeout for a window of commands. A chosen timeout stands.
-        on_progress = partial(restart_timeouts, client) if session.settings.timeout_ns is None else lambda: None
-        run = BulkRun(
-            submitter, wait, options["window"], options["stop_on_error"], journal, on_problem, asks, on_progress
-        )
+        bulk = _Bulk(session, resource, effect, fields, open_source(source, stack), options, stack)
         try:
-            async with nullcontext() if dry_run else progress_display(render, run.summary, total):
-                await run.run(with_warnings(rows, check, render.warning, run.summary.formatted_numbers))
+            run_async(bulk.rehearse if options["dry_run"] else partial(bulk.run, wait))
         finally:
-            # An interrupted run also prints its summary.
-            if shown > PROBLEMS_SHOWN and not render.machine:
-                render.warning(f"{shown - PROBLEMS_SHOWN} more; -o json lists them")
-            run.summary.reroutes = client.reroutes.count
-            run.summary.longest_reroute_s = client.reroutes.longest_s
-            (_show_check if dry_run else _show_summary)(session, run.summary)
-    return run.summary.exit_code
+            # An interrupted run also leaves its results.
+            if bulk.results is not None and bulk.has_begun:
+                bulk.results.write(reads_rest=bulk.is_file)
+        return bulk.summary.exit_code
 
 
-def _submitter(session: Session, client: Client, target: Target) -> OwnRepeats:
-    submitter = OwnRepeats(ReplayingRounded(client, session.render.warning), target.last_index)
-    watch_unsure_replays(client, submitter.note_unsure)
-    return submitter
+class _Bulk:
+    """Connects the reader, the cluster and the reports, for a dry run or a real one."""
+
+    def __init__(
+        self,
+        session: Session,
+        resource: str,
+        effect: str,
+        fields: Fields,
+        stream: IO[bytes],
+        options: dict[str, Any],
+        stack: ExitStack,
+    ) -> None:
+        self._session, self._resource, self._effect, self._options, self._stack = (
+            session,
+            resource,
+            effect,
+            options,
+            stack,
+        )
+        self._warn, self._timeout_s = session.render.warning, session.settings.timeout_s(CLIENT_TIMEOUT_S)
+        self.summary = Summary(stop_on_error=options["stop_on_error"])
+        self.has_begun, self.is_file = False, is_regular_file(stream)
+        self._report = Report(session.render, self.summary, replaces=bool(options["replace"]))
+        self._check = FieldCheck(fields, self._warn)
+        id_column, layout = fields.column(fields.operation_id), Layout(options["encoding"])
+        self._total = None if session.render.quiet else count_records(stream, id_column, options["encoding"])
+        self._client = session.client(timeout_s=CLIENT_TIMEOUT_S)
+        self.results = None
+        if options["results"] is not None:
+            _check_distinct(options["results"], stream, options["resume_file"])
+            self.results = Results(options["results"], layout, stack)
+        file = None if options["dry_run"] else options["resume_file"]
+        self._journal = file and Journal(file, self._client, self._warn, stack, keeps_results=bool(self.results))
+        others = [*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()]
+        found = records(stream, id_column, other_fields=others, allow_sums=options["allow_sums"], layout=layout)
+        self._records = found if self.results is None else self.results.watch(found)
+
+    async def run(self, wait: Wait) -> None:
+        session, client, options = self._session, self._client, self._options
+
+        async def is_scheduled(command: Command, committed: Answer) -> bool:
+            not_before_ns = await scheduled_beyond(client, command, committed, self._timeout_s)
+            if not_before_ns and options["wait_is_chosen"]:
+                raise not_due(command.operation_id, not_before_ns)
+            return bool(not_before_ns)
+
+        cancel = shlex.join(("fencepost", "command", "cancel", "--resource", self._resource, "--effect", self._effect))
+        names = warning_if_unknown(session, self._resource, self._effect, cancel, linger=wait is not Wait.DONE)
+        async with client, names:
+            use_strict_lanes(client)
+            target = await self._target()
+            rows = self._rows(Forecaster(client, options["replace"], self._stack) if options["replace"] else None)
+            if not options["allow_missing_fields"]:
+                rows = with_checked_header(rows, target, client, self._warn)
+            submitter = OwnRepeats(Sender(client, self._warn), target.last_index)
+            watch_unsure_replays(client, submitter.note_unsure)
+            asks = is_scheduled if wait is Wait.DONE and target.may_have_scheduled else None
+            # A slow target may need longer than the default timeout for a window of commands. A chosen timeout stands.
+            on_progress = partial(restart_timeouts, client) if session.settings.timeout_ns is None else lambda: None
+            run = BulkRun(
+                submitter, self.summary, wait, options["window"], self._journal, self._ended, asks, on_progress
+            )
+            try:
+                with self._counting():
+                    async with progress_display(session.render, self.summary, self._total):
+                        await run.run(with_warnings(rows, self._check, self._warn, self.summary))
+            finally:
+                self.summary.reroutes, self.summary.longest_reroute_s = client.reroutes.count, client.reroutes.longest_s
+                self._report.show_summary()
+
+    async def rehearse(self) -> None:
+        summary, replayed, repeated = self.summary, 0, 0
+        async with self._client as client:
+            target = await self._target()
+            if target.unknown_name:
+                self._warn(target.unknown_name)
+            elif target.failure:
+                self._warn(f"the payloads are not compared with the effect: {target.failure}")
+            kinds, needs_leader = self._options["replace"], self._options["check_names"]
+            rehearsal = Rehearsal(client, kinds, self._stack, target, needs_leader=needs_leader)
+            try:
+                with self._counting():
+                    async for row in with_warnings(self._rows(rehearsal), self._check, self._warn, summary):
+                        if isinstance(row, Row):
+                            ending = _foreseen_ending(row)
+                            repeated += row.is_repeat
+                            if not row.is_repeat and row.forecast:
+                                replayed += row.forecast.state is not None
+                                summary.replaced += bool(row.forecast.replaces)
+                                summary.failed_earlier += row.forecast.state in TERMINAL - {CommandState.SUCCEEDED}
+                        else:
+                            ending = row.ending
+                        self._ended(ending)
+                        if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
+                            break
+            finally:
+                self._report.show_check(replayed, repeated, list(rehearsal.unchecked))
+
+    async def _target(self) -> Target:
+        needed = self._options["check_names"]
+        return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, needed=needed)
+
+    def _rows(self, forecaster: Forecaster | None) -> AsyncIterator[Row | Refusal]:
+        parse, batches = partial(parse_row, self._resource, self._effect, self._check), read_ahead(self._records)
+        if forecaster is None:
+            return (parse(*record) async for batch in batches for record in batch)
+        return forecaster.rows([parse(*record) for record in batch] async for batch in batches)
+
+    def _ended(self, ending: Ending) -> None:
+        if ending.error is not None:
+            self._report.problem(ending)
+        if self.results is not None:
+            self.results.add(ending)
+
+    @contextmanager
+    def _counting(self) -> Iterator[None]:
+        """Complete the summary when the block ends, also if it is interrupted."""
+        self.has_begun, interrupted = True, False
+        try:
+            yield
+        except asyncio.CancelledError:
+            interrupted = True
+            raise
+        finally:
+            self.summary.close(self._total, interrupted=interrupted)
 
 
-def _show_check(session: Session, summary: Summary) -> None:
-    found = summary.as_dict()
-    counts = {"lines": found["lines"], "valid": found["done"], "repeated": found["replayed"]}
-    counts |= {"refused": found["refused"], "conflicts": found["conflicts"]}
-    body = counts | {key: found[key] for key in ("formatted_numbers", "stopped", "problems")}
-    footer = [*_formatted_numbers(summary), *_stop(summary), "this was a dry run: nothing was submitted"]
-    session.render.show("BulkCheck", body, list(counts), footer=footer)
+def _foreseen_ending(row: Row) -> Ending:
+    assert row.forecast is not None
+    status = Status(row.forecast.state or "valid", "", row.forecast.error)
+    fate = Fate.REPLAYED if row.is_repeat or row.forecast.state else Fate.DONE
+    return Ending(row.line, row.command.operation_id, fate, None, status)
 
 
-def _formatted_numbers(summary: Summary) -> list[str]:
-    names = ", ".join(map(repr, summary.formatted_numbers))
-    return (
-        [f"fields that look like a spreadsheet's errors or formatted numbers, and stay text: {names}"] if names else []
-    )
-
-
-def _stop(summary: Summary) -> list[str]:
-    return [f"stopped {summary.stopped}; later lines were not read"] if summary.stopped else []
-
-
-def _show_summary(session: Session, summary: Summary) -> None:
-    body = summary.as_dict()
-    counts = [key for key, value in body.items() if isinstance(value, int) and key not in ("reroutes", "scheduled")]
-    columns = [key.replace("_", " ") for key in counts]
-    footer = _formatted_numbers(summary)
-    if summary.scheduled:
-        footer.append(f"scheduled for later, and not run yet: {summary.scheduled} of the replayed commands")
-    if summary.reroutes:
-        times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
-        footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
-    footer += _stop(summary)
-    if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED]:
-        footer.append("run the same command again: operation ids make it safe")
-    error = summary.first_error
-    footer += [f"  {line}" for line in error.tried] if error is not None else []
-    footer += [f"  {error.next_step}"] if error is not None and error.next_step else []
-    footer += sorted({f"see: fencepost explain {problem['code']}" for problem in summary.problems})
-    session.render.show("BulkSummary", body, columns, footer=footer)
+def _check_distinct(results: os.PathLike[str], stream: IO[bytes], resume_file: os.PathLike[str] | None) -> None:
+    """A slip of the hand must not overwrite the only copy of the input, or the record of what was done."""
+    what = "the resume file" if resume_file and os.path.realpath(resume_file) == os.path.realpath(results) else ""
+    with suppress(OSError, ValueError):
+        if is_regular_file(stream) and os.path.samestat(os.fstat(stream.fileno()), os.stat(results)):
+            what = "the input"
+    if what:
+        raise UsageProblem(f"--results {results} is {what}; nothing was sent", next_step="give it another name")

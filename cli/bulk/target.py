@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from ...api.resources import GetEffectFields
 from ...api.status import GetStatus
 from ...base.errors import CommandInvalid, FencepostError
+from ...base.principal import PermissionDenied
 from ...base.values import parse, shown
 from ...outbox.state.codec import Command
 from ...transport.client.api import Client
 from ..unknown_names import unknown_name
+from .fields import map_suggestion
 from .paths import has_field
 from .rows import Refusal, Row
 
@@ -27,6 +30,8 @@ class Target:
     """The fields that every payload needs."""
     failure: str = ""
     """Why those fields are not known."""
+    unreachable: str = ""
+    """Why no leader has answered."""
     may_have_scheduled: bool = True
     """False if the resource is known to have no scheduled command."""
     is_paused: bool = False
@@ -41,9 +46,10 @@ class Target:
         async def ask_status() -> None:
             try:
                 status = await client.ask(GetStatus(), timeout_s=timeout_s)
-            except FencepostError:
+            except FencepostError as error:
                 if needed:
                     raise
+                target.unreachable = "" if isinstance(error, PermissionDenied) else error.message
                 return
             resources, target.last_index = status.resources, status.last_index
             target.unknown_name = unknown_name(resources, resource, effect)
@@ -64,8 +70,18 @@ class Target:
         payload = parse(command.payload) if self.required else None
         if not (missing := [name for name in self.required if not has_field(payload, name)]):
             return ""
-        found = f"has {shown(list(payload))}" if isinstance(payload, dict) else "is not an object"
-        return f"the effect needs {', '.join(map(repr, missing))}, but the payload {found}"
+        needs = f"the effect needs {', '.join(map(repr, missing))}, but the payload"
+        if not isinstance(payload, dict):
+            return f"{needs} is not an object"
+        return f"{needs} has {shown(list(payload))}{_advice(tuple(missing), tuple(payload), tuple(self.required))}"
+
+
+@lru_cache(maxsize=16)
+def _advice(missing: tuple[str, ...], present: tuple[str, ...], required: tuple[str, ...]) -> str:
+    options = map_suggestion(
+        [name for name in missing if "." not in name], [each for each in present if each not in required]
+    )
+    return options and f"; try {options}"
 
 
 async def with_checked_header(
@@ -86,7 +102,7 @@ async def with_checked_header(
                 fits = True
                 warn(f"line {row.line}: {misfit}; change the effect or cancel the commands before you resume it")
             elif misfit and not await _is_known(client, row.command.operation_id):
-                error = CommandInvalid(f"{misfit}; correct the CSV header, or pass --allow-missing-fields")
+                error = CommandInvalid(f"{misfit}; or correct the CSV header, or pass --allow-missing-fields")
                 yield Refusal(row.line, row.command.operation_id, error, stops_run=True)
                 return
         yield row

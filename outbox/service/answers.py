@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
-from ...base.errors import FencepostError, OperationIdExpired
+from ...base.errors import FencepostError, OperationIdExpired, OperationIdReused
 from ...raft.core.entry import Entry, Snapshot, new_tuple
 from ...raft.core.events import Role, RoleChange
 from ...raft.node.calls import request_failure
@@ -26,6 +26,7 @@ from ..state.command_state import CommandState
 from ..state.listing import records_at
 from ..state.machine import Expired, OutboxMachine, SubmitResult
 from ..state.record import AT_REST, TERMINAL, CommandRecord
+from ..state.replacement import NotReplaced, Replaced
 from ..state.revival import may_be_revived
 from ..state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from .admission import Admission
@@ -181,11 +182,14 @@ class ClientAnswers(LoopObserver):
         else:
             self._refuse(connection, request_id, failure)
 
-    def _answer_submission(self, key: Key, result: SubmitResult | Expired) -> None:
+    def _answer_submission(self, key: Key, result: SubmitResult | Replaced | Expired | NotReplaced) -> None:
         connection, request_id, wait = key
         if not isinstance(result, SubmitResult):
-            self._refuse(connection, request_id, expired_error(result.operation_id))
-            return
+            if not isinstance(result, Replaced):
+                error = expired_error(*result) if isinstance(result, Expired) else not_replaced_error(*result)
+                self._refuse(connection, request_id, error)
+                return
+            result = result.submitted
         command, replayed, reused = result
         if replayed or reused:
             self.replayed += replayed
@@ -248,6 +252,10 @@ def expired_error(operation_id: str) -> OperationIdExpired:
         f"operation id {operation_id!r} is older than the retention; it may already have been executed",
         next_step="check the resource; if it was not executed, submit it under a new id",
     )
+
+
+def not_replaced_error(operation_id: str, why: str) -> OperationIdReused:
+    return OperationIdReused(f"operation id {operation_id!r} belongs to a command that is not replaced, because {why}")
 
 
 def _doubt(command: CommandRecord) -> str:

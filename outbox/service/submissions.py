@@ -6,14 +6,13 @@ A frame of requests becomes one batch of proposals.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from operator import itemgetter
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
-from ...base.levels import METADATA_LEVEL
+from ...base.levels import METADATA_LEVEL, REPLACEMENT_LEVEL
 from ...base.metadata import without_trace
 from ...raft.core.entry import EntryKind
 from ...raft.core.events import Role
@@ -24,9 +23,18 @@ from ...raft.node.loop import RaftLoop
 from ...raft.node.reads import LocalReads
 from ..requests import AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from ..state.backlog_limits import Limits
-from ..state.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata, with_receipt
+from ..state.codec import (
+    PAYLOAD_BYTES_MAX,
+    REPLACE_HEAD,
+    Command,
+    decode_submission,
+    encode,
+    with_metadata,
+    with_receipt,
+)
 from ..state.command_state import CommandState
 from ..state.machine import OutboxMachine, SubmitResult
+from ..state.replacement import decode_replace
 from ..state.retention import is_expired
 from ..state.revival import may_be_revived
 from ..state.tables import ID_PARTS
@@ -142,7 +150,7 @@ class ClientService(ClientAnswers):
             key = (connection, request_id, wait)
             record = None
             try:
-                command = decode_submission(body)
+                replace, command = decode_replace(body) if body[:2] == REPLACE_HEAD else (None, decode_submission(body))
                 if authorize is not None:
                     authorize(command)
                 operation_id = command.operation_id
@@ -164,7 +172,10 @@ class ClientService(ClientAnswers):
                     same = record.is_command(command)
                     self._answer_submission(key, SubmitResult(record, same, not same))
                     continue
-                if (low_level or len(body) > entry_bytes_max) and command.metadata:
+                if replace is not None:
+                    level_unknown |= not self._knows_level("replacing a command", REPLACEMENT_LEVEL)
+                    body = encode(replace._replace(incarnation=self._incarnation))
+                elif (low_level or len(body) > entry_bytes_max) and command.metadata:
                     if low_level and not self._check_level(command):
                         level_unknown = True
                     body = encode(with_metadata(command, without_trace(command.metadata)))
@@ -216,9 +227,15 @@ class ClientService(ClientAnswers):
         if not without_trace(command.metadata):
             raft = self._loop.raft
             return raft.role is not _LEADER or self._loop.applier.last_applied >= raft.term_start_index
-        with suppress(NotLeader):  # The level is not known here, so the client is sent to the leader.
-            self._require_level("metadata", METADATA_LEVEL)
-        return False
+        return self._knows_level("metadata", METADATA_LEVEL)
+
+    def _knows_level(self, feature: str, level: int) -> bool:
+        """Raises :class:`LevelTooLow`. Returns False if this node cannot tell, as on a follower."""
+        try:
+            self._require_level(feature, level)
+        except NotLeader:
+            return False
+        return True
 
     def _repeat_when_current(self, connection: Connection, request: SubmitRequest) -> None:
         """Answer a replay of a failed command only after a linearizable read, since the command may have been

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
-from .codec import DISPATCH, entry_type_of
+from .codec import DISCARD, DISPATCH, entry_type_of
 from .lifecycle import SubmitResult
 from .record import AT_REST, CommandRecord
+from .replacement import Replaced
 
 
 class NewCommands(NamedTuple):
@@ -57,6 +58,11 @@ def in_log_order(entries: list[Entry], results: list[Any]) -> list[NewCommands |
                 if not new:
                     changes.append(NewCommands(new))
                 new.append(result.record)
+        elif type(result) is Replaced:
+            if result.ended:
+                changes.append(ChangedCommands(DISCARD, result.ended, entry.index))
+            new = [result.submitted.record]
+            changes.append(NewCommands(new))
         elif type(result) is list and result and entry.kind == EntryKind.OUTBOX and entry.data[1] != DISPATCH:
             changes.append(ChangedCommands(entry_type_of(entry.data), result, entry.index))
             new = []

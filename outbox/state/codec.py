@@ -44,6 +44,7 @@ ABANDON = 18
 REDO = 19
 PLACE = 20
 MANY = 21
+REPLACE = 22
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -351,6 +352,18 @@ class Redo(NamedTuple):
     """Whether a request to cancel the command prevails."""
 
 
+class Replace(NamedTuple):
+    """Submits a command in place of one that has had no effect. Needs feature level 8."""
+
+    submission: bytes
+    """The new command, encoded as an entry of its own."""
+    original_id: str
+    also_if_stopped: bool
+    """Whether a command is replaced that an operator has cancelled or discarded."""
+    incarnation: int = 0
+    """The leader fills this in."""
+
+
 class Tick(NamedTuple):
     """An empty entry, which only advances cluster time."""
 
@@ -399,6 +412,7 @@ OutboxEntry = (
     | Redo
     | Place
     | Many
+    | Replace
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -424,12 +438,14 @@ _KIND_OF: dict[type, int] = {
     Redo: REDO,
     Place: PLACE,
     Many: MANY,
+    Replace: REPLACE,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
     _HEADS[kind]: msgspec.msgpack.Decoder(made) for made, kind in _KIND_OF.items()
 }
 SUBMIT_HEAD = _HEADS[SUBMIT]
+REPLACE_HEAD = _HEADS[REPLACE]
 _SUBMIT_DECODER = _DECODERS[SUBMIT_HEAD]
 METADATA_HEAD = SUBMIT_HEAD + b"\x98"
 """The first bytes of a submission that has metadata. The last byte starts a msgpack array of eight items."""

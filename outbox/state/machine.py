@@ -16,7 +16,7 @@ from google_crc32c import extend as crc_extend
 from ...base.levels import FENCED_TERMS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
-from . import codec, enqueued, follow_ups, lifecycle, losses, operator_requests, retention, uncertainty
+from . import codec, enqueued, follow_ups, lifecycle, losses, operator_requests, replacement, retention, uncertainty
 from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
@@ -42,6 +42,7 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.RESOLVE: operator_requests.apply_resolve,
     codec.DISCARD: operator_requests.apply_discard,
     codec.MANY: operator_requests.apply_many,
+    codec.REPLACE: replacement.apply_replace,
     codec.EXPIRY: operator_requests.apply_expiry,
     codec.TICK: lambda state, entry, tick: None,  # Only advances cluster time.
     codec.RETENTION: retention.apply_retention,

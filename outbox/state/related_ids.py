@@ -1,8 +1,9 @@
-"""The forms of the ids that relate a command to another one, so that it is recognised after a database's failover."""
+"""The forms of the ids that relate a command to another one: after a database's failover, or as its replacement."""
 
 from __future__ import annotations
 
 import hashlib
+import re
 
 from .codec import OPERATION_ID_BYTES_MAX
 
@@ -11,6 +12,8 @@ _REUSED = "~reused-"
 _GENERATIONS = {str(each): each for each in range(2, GENERATIONS_MAX + 1)}
 _TAG = "-8fe7-a90"
 """The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
+_UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_REPLACEMENT = re.compile(r"(.+)~r([1-9][0-9]{0,2})", re.DOTALL)
 
 
 def derived_id(*parts: str) -> str:
@@ -38,3 +41,16 @@ def successor_of(operation_id: str) -> str:
     successor = f"{original}{_REUSED}{generation + 1}"
     fits = len(successor.encode(errors="replace")) <= OPERATION_ID_BYTES_MAX
     return successor if fits and generation < GENERATIONS_MAX else ""
+
+
+def replacement_id(operation_id: str) -> str:
+    """The id of the command that replaces this one: ``a~r1`` for ``a``, then ``a~r2``. Empty if it would be too long.
+
+    A UUID is followed by another UUID, because a column or a provider may accept nothing else.
+    """
+    if _UUID.fullmatch(operation_id):
+        digits = hashlib.blake2b(operation_id.encode(), digest_size=15, person=b"replacement").hexdigest()
+        return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
+    earlier = _REPLACEMENT.fullmatch(operation_id)
+    successor = f"{earlier[1]}~r{int(earlier[2]) + 1}" if earlier else f"{operation_id}~r1"
+    return successor if operation_id and len(successor.encode(errors="replace")) <= OPERATION_ID_BYTES_MAX else ""

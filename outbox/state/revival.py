@@ -6,13 +6,14 @@ with its index and history, and lookups skip the archived copy until the retenti
 
 from __future__ import annotations
 
-from ...base.levels import DOUBT_LEVEL, FAILED_FOLLOW_UPS_LEVEL
+from ...base.levels import DOUBT_LEVEL, FAILED_FOLLOW_UPS_LEVEL, REPLACEMENT_LEVEL
 from ...raft.core.entry import Entry
 from ...raft.core.level import SUPPORTED_LEVEL
 from .bookkeeping import expand
 from .command_state import CommandState
 from .on_end import is_follow_up_id
 from .record import TERMINAL, CommandRecord
+from .related_ids import replacement_id
 from .state import OutboxState
 from .state_digest import command_hash_sum, hidden_hash, sum_of
 
@@ -23,7 +24,21 @@ The state machine tests for this suffix, so it cannot be reworded.
 """
 DISMISSED = " (dismissed by an operator)"
 """A suffix for the error text of a failed follow-up that was discarded. It cannot be reworded either."""
-_FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
+FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
+KEY_REUSED = "its key was used for another request"
+"""A part of the error text if the target says so. The other request may have been executed. It cannot be reworded."""
+_REPLACED = " (replaced by "
+
+
+def replaced_note(successor: str) -> str:
+    """The suffix for the error text of a command that was replaced. It cannot be reworded either."""
+    return f"{_REPLACED}{successor})"
+
+
+def replaced_by(command: CommandRecord) -> str:
+    """The id of the command's replacement, or empty if it has none."""
+    successor = replacement_id(command.operation_id) if _REPLACED in command.error else ""
+    return successor if successor and command.error.endswith(replaced_note(successor)) else ""
 
 
 def was_dismissed(command: CommandRecord, level: int) -> bool:
@@ -33,11 +48,13 @@ def was_dismissed(command: CommandRecord, level: int) -> bool:
 
 def why_final(command: CommandRecord, level: int) -> str:
     """Why a failed command cannot be sent again at this feature level; empty if it can."""
+    if level >= REPLACEMENT_LEVEL and (successor := replaced_by(command)):
+        return f"it was replaced by {successor!r}"
     if command.rows[-2].state == CommandState.DEAD or was_dismissed(command, level):
         return "it was discarded, which is permanent"
     if level < DOUBT_LEVEL and (command.maybe_applied or command.lost_attempts):
         return "an earlier attempt went unanswered, so sending it again needs feature level 4"
-    if command.error.endswith(STORED_ANSWER) or command.error.startswith(_FROM_THE_LEDGER):
+    if command.error.endswith(STORED_ANSWER) or command.error.startswith(FROM_THE_LEDGER):
         return "the resource answered from its record of an earlier request, so it is not sent again"
     return ""
 

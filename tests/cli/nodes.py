@@ -18,7 +18,8 @@ from fencepost.jepsen.cluster.local import free_peer_addresses, free_port
 from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus
-from fencepost.outbox.state.codec import decode_submission
+from fencepost.outbox.state.codec import REPLACE_HEAD, decode_submission
+from fencepost.outbox.state.replacement import decode_replace
 from fencepost.runtime.config.cluster_files import client_address, node_tables
 from fencepost.runtime.config.extensions import Extensions
 from fencepost.runtime.config.file import load
@@ -266,7 +267,8 @@ class _Tapped:
         """Like a node, keep the frame together, and turn away the rest of a lane with a command to be retried."""
         passed, lost, stopped = [], set(), {}
         for request in requests:
-            command = decode_submission(request.data)
+            data = request.data
+            command = decode_replace(data)[1] if data.startswith(REPLACE_HEAD) else decode_submission(data)
             self._tap.submissions.append((command.operation_id, request.wait))
             answers = self._tap.turned_away.get(command.operation_id)
             if answer := stopped.get(command.lane) or (answers and answers.pop(0)):

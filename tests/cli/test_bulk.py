@@ -18,7 +18,8 @@ from fencepost.base.errors import NoLeader
 from fencepost.base.values import encode
 from fencepost.cli.bulk.progress import count_records, progress_display
 from fencepost.cli.bulk.rows import Row
-from fencepost.cli.bulk.run import BulkRun, Fate, Summary
+from fencepost.cli.bulk.run import BulkRun
+from fencepost.cli.bulk.summary import Fate, Summary
 from fencepost.cli.output import Renderer
 from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.outbox.state.codec import Command, digest
@@ -101,7 +102,8 @@ def test_a_byte_order_mark_is_ignored_and_a_line_of_invalid_utf8_is_refused(clus
     (tmp_path / "rows").write_bytes(b'\xef\xbb\xbf{"id": "bom"}\n{"id": "\xff"}\n')
     code, body = bulk(cluster, f"@{tmp_path}/rows")
     assert (code, counts(body), cluster.ids()) == (2, {"done": 1, "refused": 1}, ["bom"])
-    assert body["problems"][0]["message"] == "not UTF-8 at character 9; save the file as UTF-8"
+    advice = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
+    assert body["problems"][0]["message"] == f"not UTF-8 at character 9; {advice}"
 
 
 def test_nested_fields_can_be_named_by_a_dotted_path(cluster: Cluster, tmp_path: Path) -> None:
@@ -515,7 +517,7 @@ async def test_summary_counts_add_up_after_an_interrupt_with_the_most_commands_i
         for line in (1, 2):
             yield Row(line, Command(str(line), "ledger", "credit", "", b"{}"))
 
-    submission = BulkRun(Silent(), Wait.DONE, 1, False, None, print)
+    submission = BulkRun(Silent(), Summary(), Wait.DONE, 1, None, print)
     task = asyncio.create_task(submission.run(rows()))
     await sent.wait()
     task.cancel()

@@ -33,6 +33,7 @@ from fencepost.outbox.state.codec import (
     Place,
     Redo,
     Redrive,
+    Replace,
     Resolve,
     Retention,
     Retry,
@@ -80,7 +81,14 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
 
 
 def test_every_kind_of_entry_is_covered() -> None:
-    assert {type(entry) for entry, _ in SHOWN} | {Many} == set(get_args(OutboxEntry))
+    assert {type(entry) for entry, _ in SHOWN} | {Many, Replace} == set(get_args(OutboxEntry))
+
+
+def test_a_replacement_shows_its_command_and_what_it_replaces() -> None:
+    replace = Replace(encode(Command("a~r1", "ledger", "credit", "", b"7")), "a", False, 1)
+    row = entry_json(Entry(7, 3, int(EntryKind.OUTBOX), 1, encode(replace)))
+    assert summary(row) == "replace a by a~r1: ledger credit"
+    assert row["content"]["payload"] == 7
 
 
 @pytest.mark.parametrize(("ids", "named"), [("abc", "a, b, c"), ("abcde", "a, b, c and 2 more")])

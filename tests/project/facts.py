@@ -489,7 +489,7 @@ LIMITS = {
         ("runtime.guards.scripts:IDLE_TIMEOUT_S", "Idle time in a guarded PostgreSQL transaction", "Session ended"),
         ("cli.input_files:RECORD_CHARACTERS_MAX", "Characters in an input record", "Refused"),
         ("outbox.dispatch.choosing.queue:BLOCKED_LANES_SHOWN", "Blocked lanes listed per resource", "Only counted"),
-        ("cli.bulk.run:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),
+        ("cli.bulk.summary:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),
         ("jepsen.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],
 }

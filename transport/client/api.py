@@ -13,7 +13,7 @@ from ...base.errors import ConfigurationError, FencepostError
 from ...base.times import Duration, seconds
 from ...base.tracing import current_trace
 from ...outbox.requests import Answer, Wait
-from ...outbox.state.codec import Command, check_command, encode, with_trace
+from ...outbox.state.codec import Command, Replace, check_command, encode, with_trace
 from ...raft.ports import Clock, Randomness
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
@@ -234,6 +234,13 @@ class Client(AdminClient):
 def use_strict_lanes(client: Client) -> None:
     """Make the client's lanes on this event loop strict (lanes.py). It is for a client that serves one bulk run."""
     client._engines.current().use_strict_lanes()
+
+
+async def submit_replacement(client: Client, command: Command, replace: Replace, wait: Wait) -> Answer:
+    """As :meth:`Client.submit`, for the ``command`` that is encoded in ``replace``."""
+    lane = (command.resource, command.lane) if command.lane else None
+    engine = client._engines.current()
+    return await engine.start(int(wait), encode(replace), command.operation_id, client._timeout_s, lane)
 
 
 def restart_timeouts(client: Client) -> None:

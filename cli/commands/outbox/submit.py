@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
 import time
 from typing import Any
 
@@ -42,6 +43,10 @@ _BULK_ONLY = (
     "stop_on_error",
     "allow_sums",
     "allow_missing_fields",
+    "map",
+    "encoding",
+    "results",
+    "replace",
 )
 
 HELP = """Submit a command for EFFECT of RESOURCE. The payload is JSON, "-" for stdin or "@FILE"; default {}.
@@ -61,11 +66,21 @@ Exit codes: 0 done or scheduled; 2 malformed; 3 no endpoint; 4 no leader; 5 outc
 failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 
 
+def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str:
+    try:
+        "".encode(name or "utf-8")  # This also refuses codecs that are not for text.
+    except (LookupError, UnicodeError):
+        raise click.BadParameter(f"{name!r} is not a known encoding, such as cp1252 or shift_jis") from None
+    codec = codecs.lookup(name or "utf-8").name
+    return "" if codec.startswith(("utf-8", "utf-16", "utf-32")) else codec  # The first bytes tell these apart.
+
+
 @subcommand(
     examples=(
         'fencepost submit ledger credit \'{"account": "alice", "cents": 250}\' --id order-1001 --lane alice',
         "fencepost submit deliveries store --bulk @webhooks.jsonl --id-field delivery "
         "--lane-field payload.repository.full_name",
+        "fencepost submit bank pay --bulk @payouts.csv --map id=Reference --map 'payee=Payee Name' --results paid.csv",
     ),
     help=HELP,
 )
@@ -104,10 +119,17 @@ failed. A bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
     "--window", type=click.IntRange(1, 10_000), default=256, show_default=True, help="Bulk: commands in flight."
 )
 @click.option("--resume-file", type=PATH, metavar="FILE", help="Bulk: record and skip finished lines.")
+@click.option("--map", metavar="FIELD=COLUMN", multiple=True, help="Bulk: give a column another name. Repeatable.")
+@click.option("--encoding", metavar="NAME", callback=_encoding, help="Bulk: the encoding, such as cp1252.")
+@click.option("--results", type=PATH, metavar="FILE", help="Bulk: write each row with its id, state, result and error.")
+@click.option(
+    "--replace", type=click.Choice(["failed", "cancelled"]), multiple=True,
+    help="Bulk: run a row under a new id if its command has ended so, certainly without effect. Repeatable.",
+)  # fmt: skip
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
 @click.option("--allow-sums", is_flag=True, help="Bulk: submit CSV rows that look like a spreadsheet's sum.")
 @click.option("--allow-missing-fields", is_flag=True, help="Bulk: submit CSV whose header lacks a field of the effect.")
-@click.option("--dry-run", is_flag=True, help="Bulk: check every line, and submit nothing.")
+@click.option("--dry-run", is_flag=True, help="Bulk: have the leader check every line, and submit nothing.")
 @click.option("--check-names", is_flag=True, help="With --dry-run: fail if the resource or the effect is unknown.")
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()

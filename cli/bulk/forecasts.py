@@ -1,0 +1,180 @@
+"""Asks the leader what submitting each row would do. A dry run reports that, and ``--replace`` acts on it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack
+
+from ...api.checks import CHECKED_MAX, CheckCommands, Forecast, Replaceable
+from ...api.resources import BindPayloads, Candidate
+from ...base.errors import CommandInvalid, FencepostError, NotFound, OperationIdReused, all_errors
+from ...base.levels import REPLACEMENT_LEVEL
+from ...base.values import rounded
+from ...outbox.state.codec import Command, digest
+from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
+from ...transport.client.api import Client
+from .replays import Replacement
+from .rows import Refusal, Row
+from .scratch import scratch_database
+from .target import Target
+
+_BYTES_MAX = 2 << 20
+
+
+class Forecaster:
+    """Gives each row the id under which it is to run, or turns it into the refusal that it would meet."""
+
+    def __init__(self, client: Client, kinds: tuple[Replaceable, ...], stack: ExitStack) -> None:
+        self._client, self._kinds = client, kinds
+        self._earlier = scratch_database(
+            "CREATE TABLE lines (own_id TEXT PRIMARY KEY, digest BLOB, id TEXT, replaces TEXT) WITHOUT ROWID", stack
+        )
+        """The first line with each id. The cluster may not have its command yet, and never does in a dry run."""
+        self._may_submit = True
+
+    async def rows(self, batches: AsyncIterator[list[Row | Refusal]]) -> AsyncIterator[Row | Refusal]:
+        async for batch in batches:
+            for part in _parts(batch):
+                for row in await self._foreseen(part):
+                    yield row
+
+    async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
+        valid = [row for row in rows if isinstance(row, Row)]
+        try:
+            forecasts = iter(await self._ask([row.command for row in valid]))
+        except FencepostError as error:
+            return [row if isinstance(row, Refusal) else _refusal(row, error) for row in rows]
+        return [row if isinstance(row, Refusal) else self._with(row, next(forecasts)) for row in rows]
+
+    async def _ask(self, commands: list[Command]) -> list[Forecast]:
+        found = await self._ask_exactly(commands)
+        for at, forecast in enumerate(found):
+            # A real run tries this form too. See ``ReplayingRounded``.
+            if (
+                forecast.code == OperationIdReused.code
+                and (earlier := rounded(commands[at].payload)) != commands[at].payload
+            ):
+                (second,) = await self._ask_exactly([commands[at]._replace(payload=earlier)])
+                found[at] = second if second.state else forecast
+        return found
+
+    async def _ask_exactly(self, commands: list[Command]) -> list[Forecast]:
+        found: list[Forecast] = []
+        for start in range(0, len(commands), CHECKED_MAX):
+            candidates = _candidates(commands[start : start + CHECKED_MAX])
+            try:
+                reply = await self._client.ask(
+                    CheckCommands(commands[0].resource, commands[0].effect, candidates, self._kinds)
+                )
+            except NotFound as error:
+                if not self._kinds:
+                    raise
+                version = FIRST_VERSIONS[REPLACEMENT_LEVEL]
+                raise LevelTooLow(
+                    f"replacing a command needs feature level {REPLACEMENT_LEVEL}, which the leader lacks",
+                    next_step=f"once every member runs {version} or later:  fencepost cluster upgrade",
+                ) from error
+            found += reply.forecasts
+            self._may_submit = reply.may_submit
+        return found
+
+    def _with(self, row: Row, forecast: Forecast) -> Row | Refusal:
+        own_id, own_digest = row.command.operation_id, digest(row.command)
+        first = self._earlier.execute("SELECT digest, id, replaces FROM lines WHERE own_id = ?", (own_id,)).fetchone()
+        if first is not None:
+            if first[0] != own_digest:
+                return _refusal(row, OperationIdReused("an earlier line has the same id and another command"))
+            forecast = Forecast(first[1], state=forecast.state, error=forecast.error, replaces=first[2])
+        elif forecast.code:
+            return _refusal(row, all_errors().get(forecast.code, CommandInvalid)(forecast.error))
+        else:
+            line = (own_id, own_digest, forecast.id, forecast.replaces)
+            self._earlier.execute("INSERT INTO lines VALUES (?, ?, ?, ?)", line)
+        command = row.command if forecast.id == own_id else row.command._replace(operation_id=forecast.id)
+        if forecast.replaces:
+            command = Replacement.of(command, forecast.replaces, also_if_stopped="cancelled" in self._kinds)
+        return Row(row.line, command, row.cells, own_id, forecast, is_repeat=first is not None)
+
+
+class Rehearsal(Forecaster):
+    """For a dry run. It also has the leader bind the new payloads, and goes on if the leader cannot answer."""
+
+    def __init__(
+        self, client: Client, kinds: tuple[Replaceable, ...], stack: ExitStack, target: Target, *, needs_leader: bool
+    ) -> None:
+        super().__init__(client, kinds, stack)
+        self._target, self._needs_leader = target, needs_leader
+        self._no_ids = self._no_values = target.unreachable
+        """Why the leader is no longer asked about ids, and about values."""
+        self._no_values = self._no_values or target.unknown_name
+        self.unchecked: dict[str, None] = {}
+        """What could not be checked, and why."""
+
+    async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
+        rows = await super()._foreseen(rows)
+        new = [row for row in rows if isinstance(row, Row) and row.forecast and not row.forecast.state]
+        misfits = await self._misfits([row.command for row in new]) if new else []
+        # The header's message is preferred, because it suggests the option that helps.
+        unknown = self._target.unknown_name if self._needs_leader else ""
+        found = {
+            row.line: self._target.misfit(row.command) or unknown or why for row, why in zip(new, misfits, strict=True)
+        }
+        if not self._may_submit:
+            self.unchecked["the right to submit is missing: a real run needs other credentials"] = None
+        return [
+            _refusal(row, CommandInvalid(why)) if isinstance(row, Row) and (why := found.get(row.line)) else row
+            for row in rows
+        ]
+
+    async def _ask(self, commands: list[Command]) -> list[Forecast]:
+        if commands and not self._no_ids:
+            try:
+                return await super()._ask(commands)
+            except FencepostError as error:
+                if isinstance(error, LevelTooLow) or (self._needs_leader and not isinstance(error, NotFound)):
+                    raise
+                self._no_ids = _reason(error)
+                self._no_values = self._no_values or self._no_ids
+        if commands:
+            self.unchecked[f"the ids were not compared with the cluster's: {self._no_ids}"] = None
+        return [Forecast(command.operation_id) for command in commands]
+
+    async def _misfits(self, commands: list[Command]) -> list[str]:
+        misfits, why = [""] * len(commands), self._no_values
+        if not why:
+            try:
+                reply = await self._client.ask(
+                    BindPayloads(commands[0].resource, commands[0].effect, _candidates(commands))
+                )
+                misfits, why = reply.misfits, reply.unchecked
+            except FencepostError as error:
+                why = self._no_values = _reason(error)
+        if why:
+            self.unchecked[f"the payloads are not compared with the effect in full: {why}"] = None
+        return misfits
+
+
+def _reason(error: FencepostError) -> str:
+    is_old = isinstance(error, NotFound) and error.message.startswith("no method")
+    return f"the leader is older than {FIRST_VERSIONS[REPLACEMENT_LEVEL]}" if is_old else error.message
+
+
+def _parts(rows: list[Row | Refusal]) -> list[list[Row | Refusal]]:
+    """Split the rows so that each part's payloads fit into one request."""
+    parts: list[list[Row | Refusal]] = [[]]
+    size = 0
+    for row in rows:
+        own = len(row.command.payload) if isinstance(row, Row) else 0
+        if (size := size + own) > _BYTES_MAX:
+            parts.append([])
+            size = own
+        parts[-1].append(row)
+    return parts
+
+
+def _candidates(commands: Sequence[Command]) -> list[Candidate]:
+    return [Candidate(each.operation_id, each.lane, each.payload, dict(each.metadata)) for each in commands]
+
+
+def _refusal(row: Row, error: FencepostError) -> Refusal:
+    return Refusal(row.line, row.command.operation_id, error)

@@ -1,0 +1,93 @@
+"""Prints the problems of a bulk run as they occur, and its summary."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ..output import Renderer
+from .summary import Ending, Fate, Summary
+
+PROBLEMS_SHOWN = 20
+
+_ALWAYS_SHOWN = ("lines", "submitted", *(fate.value for fate in Fate), "conflicts", "resumed")
+_TO_REPLACE = "to run corrected rows in place of their failed commands, pass --replace failed"
+
+
+class Report:
+    def __init__(self, render: Renderer, summary: Summary, *, replaces: bool) -> None:
+        self._render, self._summary, self._replaces = render, summary, replaces
+        self._problems = 0
+        self._outages: set[str] = set()
+
+    def problem(self, ending: Ending) -> None:
+        if (error := ending.error) is None or self._render.machine:
+            return
+        if ending.fate is Fate.NOT_SUBMITTED:
+            # All lines in flight get the same cluster error: show it once.
+            if error.code in self._outages:
+                return
+            self._outages.add(error.code)
+        self._problems += 1
+        if self._problems <= PROBLEMS_SHOWN:
+            name = f" {ending.operation_id}" if ending.operation_id else ""
+            fate = f"{ending.fate.words} earlier" if ending.is_earlier else ending.fate.words
+            self._render.warning(f"line {ending.line}{name}: {fate}: {error.code}: {error.message}")
+
+    def show_check(self, replayed: int, repeated: int, unchecked: list[str]) -> None:
+        """The summary of a dry run. Its valid lines include those that would be ``replayed``."""
+        summary, found = self._summary, self._summary.as_dict()
+        valid = summary.fates[Fate.DONE] + summary.fates[Fate.REPLAYED] - repeated
+        counts = {"lines": found["lines"], "valid": valid, "repeated": repeated, "refused": found["refused"]}
+        counts |= {"conflicts": found["conflicts"], "new": valid - replayed, "replayed": replayed}
+        others = ("replaced", "failed_earlier", "formatted_numbers", "ambiguous_dates", "stopped", "interrupted")
+        body = counts | {key: found[key] for key in (*others, "unread", "problems")} | {"unchecked": unchecked}
+        footer = self._remarks("would not be")
+        footer += [f"not checked: {each}" for each in unchecked]
+        footer += [*self._next_step(), "this was a dry run: nothing was submitted"]
+        self._warn_of_more()
+        self._render.show("BulkCheck", body, self._columns(counts), footer=footer)
+
+    def show_summary(self) -> None:
+        summary = self._summary
+        footer = self._remarks("were not")
+        if summary.scheduled:
+            footer.append(f"scheduled for later, and not run yet: {summary.scheduled} of the replayed commands")
+        if summary.reroutes:
+            times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
+            footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
+        if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED] or summary.interrupted:
+            footer.append("run the same command again: operation ids make it safe")
+        footer += self._next_step()
+        footer += sorted({f"see: fencepost explain {problem['code']}" for problem in summary.problems})
+        self._warn_of_more()
+        self._render.show("BulkSummary", summary.as_dict(), self._columns(_ALWAYS_SHOWN), footer=footer)
+
+    def _warn_of_more(self) -> None:
+        if self._problems > PROBLEMS_SHOWN:
+            self._render.warning(f"{self._problems - PROBLEMS_SHOWN} more; -o json or --results lists them")
+
+    def _columns(self, counts: Iterable[str]) -> list[str]:
+        keys = [*counts]
+        if self._render.format == "table":  # Scripts read the columns of TSV by position.
+            keys += [key for key in ("replaced", "failed_earlier") if getattr(self._summary, key)]
+        return [key.replace("_", " ") for key in keys]
+
+    def _remarks(self, were_not: str) -> list[str]:
+        summary, remarks = self._summary, []
+        if names := ", ".join(map(repr, summary.formatted_numbers)):
+            remarks.append(f"fields that look like a spreadsheet's errors or formatted numbers, and stay text: {names}")
+        if names := ", ".join(map(repr, summary.ambiguous_dates)):
+            remarks.append(f"fields with dates whose day and month can be swapped: {names}")
+        if summary.failed_earlier:
+            remarks.append(f"the lines that failed earlier were replayed, and {were_not} executed again")
+        if not self._replaces and (summary.conflicts or summary.failed_earlier or summary.fates[Fate.FAILED]):
+            remarks.append(_TO_REPLACE)
+        if summary.stopped or summary.interrupted:
+            what = "interrupted" if summary.interrupted else f"stopped {summary.stopped}"
+            count = f"{summary.unread} " if summary.unread else ""
+            remarks.append(what if summary.unread == 0 else f"{what}; {count}later lines were not read")
+        return remarks
+
+    def _next_step(self) -> list[str]:
+        error = self._summary.first_error
+        return [f"  {line}" for line in (*error.tried, error.next_step) if line] if error else []

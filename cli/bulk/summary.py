@@ -1,0 +1,175 @@
+"""What has happened to each line of a bulk run, and the counts of the whole run."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+from ...base import errors
+from ...base.errors import CommandFailed, FencepostError, Outcome
+from ...transport.client.lanes import REFUSALS
+from ..scheduled import NotDue
+
+PROBLEMS_MAX = 1000
+
+
+class Fate(StrEnum):
+    """What happened to one input line. Every line that is read gets exactly one of these values."""
+
+    DONE = "done"
+    REPLAYED = "replayed"
+    """The cluster already had this command."""
+    FAILED = "failed"
+    """The command was committed, and its execution is known to have failed."""
+    REFUSED = "refused"
+    """Not executed, and resubmitting it unchanged will not help."""
+    NOT_SUBMITTED = "not_submitted"
+    """Not executed; it can be resubmitted."""
+    UNKNOWN = "unknown"
+    """It is not known whether the command was committed or executed. Submitting the same line again is safe."""
+
+    @property
+    def words(self) -> str:
+        return self.value.replace("_", " ")
+
+    @classmethod
+    def of(cls, error: FencepostError) -> Fate:
+        """The fate of a line whose submission has raised this error."""
+        if error.outcome is Outcome.UNKNOWN:
+            return cls.UNKNOWN
+        return cls.REFUSED if isinstance(error, REFUSALS) else cls.NOT_SUBMITTED
+
+
+class Status(NamedTuple):
+    """A command's state, with its result as JSON text and its error."""
+
+    state: str
+    result: str = ""
+    error: str = ""
+
+
+class Ending(NamedTuple):
+    """How one line has ended."""
+
+    line: int
+    operation_id: str
+    fate: Fate
+    error: FencepostError | None = None
+    status: Status | None = None
+    """None if the cluster has not given the state of the line's command."""
+    is_earlier: bool = False
+    """Whether an earlier run or line has submitted the command."""
+
+
+class Unconfirmed(errors.OutcomeUnknown):
+    """The resume file has an outcome for a command that the cluster does not know."""
+
+
+def concerns_one_line(error: FencepostError) -> bool:
+    """Any other error concerns the cluster or the connection, and stops the run."""
+    return isinstance(error, (*REFUSALS, CommandFailed, Unconfirmed, NotDue))
+
+
+@dataclass(slots=True)
+class Summary:
+    stop_on_error: bool = False
+    submitted: int = 0
+    resumed: int = 0
+    """Lines skipped because of the resume file."""
+    conflicts: int = 0
+    """Refused lines whose id belongs to another command, or has expired."""
+    scheduled: int = 0
+    """Replayed lines whose command has not run, because it is scheduled for later."""
+    replaced: int = 0
+    """Lines whose command has replaced another one in this run."""
+    failed_earlier: int = 0
+    """Lines whose command has failed, and was submitted by an earlier run or line."""
+    formatted_numbers: list[str] = field(default_factory=list)
+    """The CSV columns that have values such as ``12,50`` or ``#DIV/0!``."""
+    ambiguous_dates: list[str] = field(default_factory=list)
+    """The CSV columns that have values such as ``04/01/2027``."""
+    reroutes: int = 0
+    """How often the client switched to another node."""
+    longest_reroute_s: float = 0.0
+    """The longest delay that a switch to another node caused."""
+    stopped: str = ""
+    """Why the run stopped early, if it did."""
+    interrupted: bool = False
+    unread: int | None = 0
+    """The lines that the run did not get to, or None if their number is not known."""
+    fates: Counter[Fate] = field(default_factory=Counter)
+    problems: list[dict[str, Any]] = field(default_factory=list)
+    first_error: FencepostError | None = None
+    """The first error that stopped the run."""
+
+    def count(self, ending: Ending, *, stops: bool = False) -> bool:
+        """Returns whether this line is the one that stops the run."""
+        line, operation_id, fate, error, _, is_earlier = ending
+        self.fates[fate] += 1
+        self.failed_earlier += is_earlier and fate is Fate.FAILED
+        if error is None:
+            return False
+        self.conflicts += isinstance(error, errors.OperationIdReused | errors.OperationIdExpired)
+        if len(self.problems) < PROBLEMS_MAX:
+            problem = {
+                "line": line,
+                "id": operation_id,
+                "fate": fate.value,
+                "code": error.code,
+                "message": error.message,
+            }
+            self.problems.append(problem | ({"replayed": True} if is_earlier else {}))
+        if self.stopped or not (stops or self.stop_on_error or not concerns_one_line(error)):
+            return False
+        self.stopped = f"at line {line}: {error.code}"
+        self.first_error = None if concerns_one_line(error) else error
+        return True
+
+    def close(self, total: int | None, *, interrupted: bool) -> None:
+        """``total`` is the number of lines in the input, if it is known."""
+        self.interrupted = interrupted
+        if interrupted or self.stopped:
+            self.unread = None if total is None else max(total - self.fates.total(), 0)
+        if interrupted:
+            self.fates[Fate.NOT_SUBMITTED] += self.unread or 0
+
+    def as_dict(self) -> dict[str, Any]:
+        return {
+            "lines": self.fates.total(),
+            "submitted": self.submitted,
+            **{fate.value: self.fates[fate] for fate in Fate},
+            "conflicts": self.conflicts,
+            "resumed": self.resumed,
+            "scheduled": self.scheduled,
+            "replaced": self.replaced,
+            "failed_earlier": self.failed_earlier,
+            "formatted_numbers": self.formatted_numbers,
+            "ambiguous_dates": self.ambiguous_dates,
+            "reroutes": self.reroutes,
+            "longest_reroute_s": round(self.longest_reroute_s, 6) if self.reroutes else None,
+            "stopped": self.stopped or None,
+            "interrupted": self.interrupted,
+            "unread": self.unread,
+            "problems": sorted(self.problems, key=lambda problem: int(problem["line"])),
+        }
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code for the most serious result of any line.
+
+        In order: 5 for an unknown outcome, 3 or 4 for an unavailable cluster, 6 for an id conflict, 8 for a failed
+        command, and 2 for a refused line.
+        """
+        if self.fates[Fate.UNKNOWN]:
+            return 5
+        if self.first_error is not None:
+            return self.first_error.exit_code
+        if self.conflicts:
+            return 6
+        if self.fates[Fate.FAILED]:
+            return 8
+        if self.fates[Fate.REFUSED]:
+            return 2
+        return 4 if self.fates[Fate.NOT_SUBMITTED] else 0
