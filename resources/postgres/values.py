@@ -15,7 +15,7 @@ import msgspec
 
 from ...base.logs import get_logger
 from ...base.values import as_decimal, encode, json_or_text
-from ..common.sql.values import keeps_digits, misfit
+from ..common.sql.values import NUMBER_TEXT, keeps_digits, misfit
 from ..common.templates.template import NotBindable
 
 _log = get_logger(__name__)
@@ -31,6 +31,14 @@ _SENT_AS_TEXT = (*_JSON, *_TIMES, "numeric", "inet", "cidr", "bit", "varbit")
 _FLOAT4 = struct.Struct("!f")
 _DIMENSIONS_MAX = 6
 _EMPTY, _LOWER_INCLUSIVE, _UPPER_INCLUSIVE, _NO_LOWER, _NO_UPPER = 1, 2, 4, 8, 16
+
+_INTEGER_TEXT = re.compile(r"\s*([+-]?)(\d+)\s*", re.ASCII)
+_INTEGER_DIGITS_MAX = 20
+"""So many digits fit no integer type, so the rest of a longer text need not be converted."""
+_BOOLEANS = {
+    **dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "off", "0"), False),
+}
 
 _CLOCK = re.compile(r"(\d+:\d+(?::\d+)?|(?<=\d[T ])\d{6}|(?<=\dT)\d{4})(?:\.(\d+))?(.*)", re.IGNORECASE)
 _NOT_AN_OFFSET = re.compile(r"\b(?:AM|PM|AD|BC|Z|(?:Etc/)?(?:UTC|GMT))\b|[+-]0[0:]*(?![\d:])", re.IGNORECASE)
@@ -164,8 +172,8 @@ def _scalar(name: str, value: Any, wanted: Type) -> Any:
         return _float(name, value, kind, wanted.cast)
     if kind in _GEOMETRY:
         return _array(name, value, Type(kind, "array", (Type("float8"),)))
-    if kind == "bool" and not isinstance(value, bool):
-        raise _wrong_type(name, value, kind)
+    if kind == "bool":
+        return _boolean(name, value)
     if wanted.scale is not None:
         _check_scale(name, value, wanted.scale)
     if not isinstance(value, str):
@@ -186,25 +194,50 @@ def _wrong_type(name: str, value: Any, kind: str) -> NotBindable:
     return misfit(name, value, f"and the SQL takes a value of type {kind} there (or a cast, {cast})")
 
 
+def _wrong_text(name: str, value: str, kind: str, form: str) -> NotBindable:
+    return misfit(name, value, f"and the SQL takes a value of type {kind} there: write {form}")
+
+
 def _is_number(value: Any) -> bool:
     return isinstance(value, int | float | Decimal) and not isinstance(value, bool)
 
 
 def _integer(name: str, value: Any, kind: str) -> Any:
-    if type(value) is not int:
+    number = value
+    if type(value) is str:
+        # Text with a point is refused even if only zeros follow, because 1.000 is a thousand in many countries.
+        if (found := _INTEGER_TEXT.fullmatch(value)) is None:
+            raise _wrong_text(name, value, kind, "only digits, as in -1250")
+        number = int(found[1] + (found[2].lstrip("0")[:_INTEGER_DIGITS_MAX] or "0"))
+    elif type(value) is not int:
         if not _is_number(value) or value != int(value):
             raise _wrong_type(name, value, kind)
-        value = int(as_decimal(value))
-    if not -_INTEGERS[kind] <= value < _INTEGERS[kind]:
+        number = int(as_decimal(value))
+    if not -_INTEGERS[kind] <= number < _INTEGERS[kind]:
         raise misfit(name, value, f"which does not fit into {kind}")
-    return value
+    return number
+
+
+def _boolean(name: str, value: Any) -> bool:
+    if isinstance(value, bool):
+        return value
+    if not isinstance(value, str):
+        raise _wrong_type(name, value, "bool")
+    if (meant := _BOOLEANS.get(value.strip().lower())) is None:
+        raise _wrong_text(name, value, "bool", "true or false")
+    return meant
 
 
 def _float(name: str, value: Any, kind: str, cast: bool) -> float:
-    if not _is_number(value):
+    number = value
+    if isinstance(value, str):
+        if NUMBER_TEXT.fullmatch(value) is None:
+            raise _wrong_text(name, value, kind, "a plain number, as in -1250.5")
+        number = Decimal(value)
+    elif not _is_number(value):
         raise _wrong_type(name, value, kind)
-    stored = _nearest(value, kind)
-    if stored != value and not (cast and math.isfinite(stored)) and not keeps_digits(stored, value):
+    stored = _nearest(number, kind)
+    if stored != number and not (cast and math.isfinite(stored)) and not keeps_digits(stored, number):
         raise misfit(name, value, f"which {kind} would round; to allow that, cast it: ::{kind}")
     return stored
 

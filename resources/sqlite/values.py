@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
 from ...base.values import encode, shown
-from ..common.sql.values import keeps_digits, misfit
+from ..common.sql.values import NUMBER_TEXT, keeps_digits, misfit
 from ..common.templates.template import NotBindable
 
 _SAFE_DIGITS = 15
 """SQLite keeps this many digits when it converts between TEXT and REAL (Datatypes In SQLite, Type Affinity)."""
-_NUMBER = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d{1,9})?\s*", re.ASCII)
 _ADVICE = "send it as a string and store it in a TEXT column"
 
 
@@ -41,7 +39,7 @@ def fit(name: str, value: Any) -> Any:
 
 def is_text(value: Any) -> bool:
     """Whether this parameter stays a string even in a numeric column."""
-    return type(value) is str and _NUMBER.fullmatch(value) is None
+    return type(value) is str and NUMBER_TEXT.fullmatch(value) is None
 
 
 def is_long_number(value: Any) -> bool:
@@ -52,7 +50,7 @@ def is_long_number(value: Any) -> bool:
     # The common case: the text starts with a character that sorts after the digits, so it is not a number.
     if text >= ":":
         return False
-    return (len(text) > _SAFE_DIGITS or "e" in text.lower()) and _NUMBER.fullmatch(text) is not None
+    return (len(text) > _SAFE_DIGITS or "e" in text.lower()) and NUMBER_TEXT.fullmatch(text) is not None
 
 
 def fit_column(name: str, values: list[Any]) -> list[Any]:
@@ -83,7 +81,8 @@ def check_stored(name: str, value: Any, row: Sequence[Any]) -> None:
         # string of digits is exact.
         if type(cell) is type(value) or ({type(cell), type(value)} == {str, int} and str(value).isdigit()):
             continue
-        if (type(cell) is float or _NUMBER.fullmatch(str(cell))) and math.isclose(float(cell), exact, rel_tol=1e-14):
+        is_number = type(cell) is float or NUMBER_TEXT.fullmatch(str(cell))
+        if is_number and math.isclose(float(cell), exact, rel_tol=1e-14):
             if keeps_digits(cell, exact) if isinstance(cell, float) else Decimal(cell) == exact:
                 return
             rounded = cell

@@ -38,6 +38,17 @@ TEXTS = strings.filter(lambda text: "\0" not in text)
         ("mood[]", '["good"]', '["good"]', '["bad"]', "bad"),
         ("document", '{"a":1.000000000000000001}', '{"a":1.000000000000000001}', "1e999", "1e999"),
         ("item", '{"n":1}', '{"n":1,"label":null}', '{"n":1.5}', "'v.n' is 1.5"),
+        ("bigint", '"-7"', "-7", '"1.000"', "only digits"),
+        ("bigint", '" +007 "', "7", '"1_000"', "only digits"),
+        ("bigint", '"-9223372036854775808"', "-9223372036854775808", '"9223372036854775808"', "does not fit"),
+        pytest.param("bigint", f'"{"0" * 5000}5"', "5", f'"1{"0" * 5000}"', "does not fit", id="long-text"),
+        ("smallint", '"0"', "0", '"\\u0665"', "only digits"),
+        ("quantity[]", '["3"]', "[3]", '[""]', "'v[0]' is \"\""),
+        ("float8", '" -12.50"', "-12.5", '"12,50"', "a plain number"),
+        ("float8", '"1e3"', "1000", '"1e999"', "would round"),
+        ("real", '"0.1"', "0.1", '"16777217"', "would round"),
+        ("boolean", '"TRUE"', "true", '"wahr"', "true or false"),
+        ("boolean", '"no"', "false", "0", "type bool"),
         ("real", "0.1", "0.1", "16777217", "16777217"),
         ("float8", "0.10000000000000001", "0.1", "9007199254740993", "9007199254740993"),
         ("point", "[1,2.5]", "[1,2.5]", '"(1,2)"', "::text::point"),
@@ -72,6 +83,13 @@ def test_sql_may_round_explicitly(pg, expression):
     pg.effect(f"INSERT INTO t VALUES ({expression})", schema="CREATE TABLE t (v numeric(9, 2), n numeric(3) DEFAULT 7)")
     pg.send("1.005")
     assert pg.sql("SELECT v FROM t") == [(Decimal("1.01"),)]
+
+
+@pytest.mark.servers
+def test_whole_numbers_as_text_are_stored_by_a_batch_of_many_rows(pg):
+    pg.effect("INSERT INTO t VALUES (:v)", schema="CREATE TABLE t (v bigint)")
+    assert pg.states(*(f'"{number}"' for number in range(40))) == " ".join(["succeeded"] * 40)
+    assert pg.sql("SELECT sum(v) FROM t") == [(780,)]
 
 
 @pytest.mark.servers

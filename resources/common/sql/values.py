@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import math
+import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from operator import attrgetter
@@ -22,6 +23,8 @@ _BUILT_IN = {"operation_id": "operation_id", "lane": "lane", "log_index": "index
 
 These parameters take precedence over payload keys of the same name.
 """
+
+NUMBER_TEXT = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d{1,9})?\s*", re.ASCII)
 
 
 def misfit(name: str, value: Any, why: str) -> NotBindable:

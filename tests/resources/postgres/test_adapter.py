@@ -79,7 +79,7 @@ async def test_a_json_value_is_converted_to_the_parameters_type(
     ("kind", "value", "says"),
     [
         ("int", 2**31, "'v' is 2147483648, which does not fit into int4"),
-        ("int", "5", "'v' is \"5\", and the SQL takes a value of type int4 there"),
+        ("int", "5,0", "'v' is \"5,0\", and the SQL takes a value of type int4 there"),
         ("int", True, "'v' is true, and the SQL takes a value of type int4 there"),
         ("text", 5, "'v' is 5, and the SQL takes a value of type text there"),
         ("bool", 1, "'v' is 1, and the SQL takes a value of type bool there"),
