@@ -29,6 +29,18 @@ In order: a request with the same key is still being processed; the request was 
 refused permanently; it was applied earlier.
 """
 
+KEY_REUSED = "its key was used for another request"
+"""Marks a command that must not be sent under a new id, because that other request may have succeeded."""
+_REUSE = r"re-?us|used|already|another|differ|match|conflict|duplicate|same|exist|taken|unique"
+_KEY = r"(?<![a-z])key(?![a-z])|request.?id"
+_REUSED_KEY = re.compile(
+    rf"idempotency.?error|(idempoten|{_KEY}).{{0,100}}({_REUSE})|({_REUSE}).{{0,100}}(idempoten|{_KEY})", re.IGNORECASE
+)
+_ECHO = re.compile(
+    rf'"[\w-]{{0,40}}(?:key|request.?id)" ?: ?"(?![^" ]{{0,255}}(?:{_REUSE}))[^" ]{{0,255}}"', re.IGNORECASE
+)
+"""A JSON field that only repeats an id, as some APIs do in every error."""
+
 
 def outcome_of(
     reply: Reply, body_bytes_max: int, now_ns: int, secrets: Secrets, conflict: str = "in-progress"
@@ -49,14 +61,20 @@ def outcome_of(
         return waits(f"the credentials are refused: {why}")
     if meaning == "in-progress":
         why = f"in progress with the same key (set conflict if this API means something else): {why}"
-    elif status == 422:
-        return failed(f"refused, or its key was used for another request: {why}", replayed=replayed)
     elif 400 <= status < 500:
-        return failed(why, replayed=replayed)
+        return failed(f"{KEY_REUSED}: {why}" if tells_of_reused_key(text) else why, replayed=replayed)
     elif 300 <= status < 400:
         target = secrets.hide(re.sub(r"(?<=//)[^/]*@|[?#].*", "", reply.headers.get("Location", "")))[:200]
         why = f"HTTP {status} redirects to {target or 'no location'}, which is not followed; check url and path"
     return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, pause_ns)
+
+
+def tells_of_reused_key(text: str) -> bool:
+    """Whether the body of a refusal blames the idempotency key. APIs agree on neither a status nor words for that.
+
+    A doubtful text counts, since a missed sign can lead to a second payment.
+    """
+    return _REUSED_KEY.search(_ECHO.sub("", text)) is not None
 
 
 def is_busy(reply: Reply) -> bool:

@@ -15,6 +15,7 @@ from ..common.http.client import HttpClient
 from ..common.http.request import NoAnswer, NotSent, Reply
 from ..common.http.secrets import origin
 from ..common.outcomes import doubt, failed, unknown
+from .answer import KEY_REUSED
 
 PROXY_HEADER = "X-Fencepost-Proxy"
 """Marks the proxy's own responses, as opposed to the API's."""
@@ -125,7 +126,7 @@ class ProxyLink:
             return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, 1_000_000_000)
         if code == "RESOURCE_UNAVAILABLE":
             raise unavailable(self._name, f"its proxy says: {why}")
-        return failed(why)
+        return failed(f"{why} ({KEY_REUSED})" if code == "OPERATION_ID_REUSED" else why)
 
 
 def _report(fields: Mapping[str, Any]) -> ModeReport:

@@ -14,8 +14,12 @@ import pytest_asyncio
 from fencepost.base.errors import ConfigurationError, DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.outbox.resource import Answered, AttemptOutcome, AttemptStatus, Fence, Found
 from fencepost.resources.common.http.client import retry_after_ns
+from fencepost.resources.common.http.request import Reply, ReplyHeaders
+from fencepost.resources.common.http.secrets import Secrets
 from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.answer import outcome_of
 from fencepost.resources.http.effect import HttpEffect
+from fencepost.resources.http.proxied import PROXY_HEADER, ProxyLink
 
 from ...servers.http_api import HttpApi, http_api, http_api_server
 from ...servers.relay import relay_to
@@ -146,6 +150,34 @@ async def test_the_http_status_decides_the_outcome_of_the_attempt(
     assert (outcome.status, outcome.pause_ns) == (expected, pause_s * SECOND)
     assert str(status) in outcome.error
     assert len(http_api.rows("requests")) == 1, "redirects are not followed, and nothing is sent twice"
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "is_reused"),
+    [
+        (422, "", False),
+        (422, '{"error": "the IBAN does not match the name"}', False),
+        (422, '{"idempotency_key": "pay-1", "request_id": "r7", "error": "the account does not exist"}', False),
+        (422, '{"error": "no transfers to Turkey: use another bank"}', False),
+        (400, '{"error": "the header Idempotency-Key is missing"}', False),
+        (422, '{"title": "Idempotency-Key is already used"}', True),
+        (422, '{"errors": {"idempotency_key": "already_used"}}', True),
+        (422, "padding " * 100 + "This key belongs to a different request", True),
+        (400, '{"error": {"type": "idempotency_error"}}', True),
+        (400, '{"code": "IDEMPOTENCY_KEY_REUSED"}', True),
+        (409, '{"name": "DUPLICATE_REQUEST_ID"}', True),
+    ],
+)
+def test_a_refusal_mentions_the_key_only_if_the_answer_blames_it(status: int, body: str, is_reused: bool) -> None:
+    reply = Reply(status, ReplyHeaders([]), body.encode())
+    outcome = outcome_of(reply, 10_000, 0, Secrets("http://127.0.0.1", (), ()), "failed")
+    assert outcome.status is FAILED
+    assert outcome.error.startswith("its key was used for another request: " * is_reused + f"HTTP {status}")
+
+
+def test_the_proxy_reports_a_reused_key_in_the_same_words() -> None:
+    reply = Reply(422, ReplyHeaders([(PROXY_HEADER.lower(), "OPERATION_ID_REUSED")]), b"{}")
+    assert "its key was used for another request" in ProxyLink("api", "", None).outcome(reply).error
 
 
 def test_retry_after_may_be_a_date() -> None:
