@@ -146,6 +146,8 @@ def _read(
         )
     if sections["tls"] is not None and (problem := sections["tls"].problem()):
         document.problem(["tls"], problem)
+    if sections["node"] is not None and "definitions" not in overrides["node"]:
+        sections["node"] = _with_moved_definitions(sections["node"], source)
     peers = _read_peers(document, sections["node"])
     if sections["raft"] is not None:
         _check_timing(document, sections["raft"])
@@ -158,6 +160,17 @@ def _read(
     if document.problems:
         return None
     return NodeConfiguration(**sections, peers=peers, resources=resources, sources=sources, source=source)
+
+
+def _with_moved_definitions(node: NodeSection, source: Path) -> NodeSection:
+    """Look beside the node's file for definitions that are not where it says.
+
+    ``cluster init`` writes a path such as ``../resources.toml``, and both files are then installed in one folder.
+    """
+    if node.definitions is None or os.path.lexists(node.definitions) or node.definitions.name == source.name:
+        return node
+    beside = source.absolute().with_name(node.definitions.name)
+    return replace(node, definitions=beside) if os.path.isfile(beside) else node
 
 
 def _shared_definitions(document: Document, node: NodeSection | None) -> list[Document]:

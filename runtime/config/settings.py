@@ -85,7 +85,10 @@ class NodeSection:
         "log_level", choice("debug", "info", "warning", "error"), "minimum level logged to stderr", default="info"
     )
     definitions: Path | None = setting(
-        "definitions", PATH, "a file with [resources] and [sources] that all nodes share", default=None
+        "definitions",
+        PATH,
+        "a file with [resources] and [sources] that all nodes share; if missing, its namesake beside this file",
+        default=None,
     )
     log_commands: str = setting(
         "log_commands",

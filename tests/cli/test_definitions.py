@@ -166,6 +166,24 @@ def test_nodes_find_a_file_whose_name_has_any_character():
     assert "payments" in load(Path("n1.toml")).resources
 
 
+@pytest.mark.parametrize("is_absolute", [False, True])
+def test_nodes_find_the_definitions_after_both_files_are_installed_in_one_folder(tmp_path, is_absolute):
+    shared, installed = Path("resources.toml"), tmp_path / "etc" / "fencepost"
+    write()
+    given = str(shared.absolute() if is_absolute else shared)
+    assert run("cluster", "init", "--nodes=n1=127.0.0.1:7001", "--out=cluster", "--definitions", given).exit_code == 0
+    Path("cluster/resources.toml").write_text("")
+    assert "payments" in load(Path("cluster/n1.toml")).resources, "the file that is named comes first"
+
+    installed.mkdir(parents=True)
+    node = Path("cluster/n1.toml").rename(installed / "n1.toml")
+    kept = shared.rename("kept")
+    assert "node.definitions" in run("node", "check-config", str(node)).stderr
+    kept.rename(installed / shared)
+    assert "payments" in load(node).resources
+    assert run("node", "check-config", str(node), "--set", "node.definitions=/typo/resources.toml").exit_code != 0
+
+
 def test_source_init_and_check_config_read_the_shared_file():
     text = write().stdout
     assert run("source", "init", "app", "--config", "resources.toml", DATABASE_URL="sqlite:///a.db").exit_code == 0

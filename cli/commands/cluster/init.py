@@ -60,7 +60,8 @@ _RESOURCE_EXAMPLE = """
     "shared",
     metavar="FILE",
     type=PATH,
-    help="Like --resources, but the nodes' files refer to FILE instead of copying it.",
+    help="Like --resources, but the nodes' files refer to FILE instead of copying it. On another machine, put "
+    "FILE beside the node's file.",
 )
 @click.option(
     "--grow",
