@@ -182,3 +182,30 @@ def test_a_form_is_written_in_the_character_set_that_it_declares(body):
 @pytest.mark.parametrize("payload", [b"[1]", b'"a=1"', b"1"])
 def test_json_other_than_an_object_is_sent_unchanged_as_a_form(payload):
     assert bind(payload, kind=FORM).body == payload
+
+
+@pytest.mark.parametrize(
+    ("form", "value", "sent"),
+    [
+        *(("number", value, sent) for value, sent in [("12.50", b"12.50"), (" -1e3 ", b"-1e3"), (0.5, b"0.5")]),
+        *(("number", value, None) for value in ["12,50", "", "007", "NaN", "1e99999", '1, "admin": 1', True, None]),
+        *(("integer", value, sent) for value, sent in [("-7", b"-7"), (7, b"7"), ("1.250", None), ("\u0665", None)]),
+    ],
+)
+def test_a_number_field_sends_the_digits_of_a_number_and_refuses_anything_else(form, value, sent):
+    body = '{{"a": {v:FORM}, "b": "{v:FORM}"}}'.replace("FORM", form)
+    if sent is None:
+        with pytest.raises(NotBindable, match="'v' is"):
+            bind({"v": value}, body=body)
+        return
+    with capture_logs() as logs:
+        assert bind({"v": value}, body=body).body == b'{"a": %b, "b": "%b"}' % (sent, sent)
+    assert logs == []
+
+
+@pytest.mark.parametrize("value", ["31.01.2027", "2027-02-30", "20270131", "2027-01-31 10:00", "", 46418])
+def test_a_date_field_takes_only_an_iso_date(value):
+    body = '{{"a": "{v:date}", "b": {v:date}}}'
+    assert json.loads(bind({"v": "2027-01-31 "}, body=body).body) == {"a": "2027-01-31", "b": "2027-01-31"}
+    with pytest.raises(NotBindable, match="a date such as"):
+        bind({"v": value}, body=body)

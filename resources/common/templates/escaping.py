@@ -110,7 +110,8 @@ def _json(slot: Slot) -> Escape | None:
         return _json_fragment
     warn = _warning(
         "a string that contains JSON is inserted without quotes",
-        f"write {{{slot.name}:json}} to keep it a string, or {{{slot.name}:raw}} if that is intended",
+        f"write {{{slot.name}:json}} to keep it a string, {{{slot.name}:number}} for a number, "
+        f"or {{{slot.name}:raw}} if that is intended",
     )
     warn_of_list = _warning("a list of JSON values is inserted as one string", f"write {{{slot.name}:raw}} for a list")
 

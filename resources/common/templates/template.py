@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import date
 from functools import cached_property
 from string import Formatter
 from typing import Any, NamedTuple
 
-from ....base.values import InvalidValue, NotJson, encode, parse
+from ....base.values import InvalidValue, NotJson, encode, parse, shown
 from ....outbox.resource import Attempt
 
 _NAME = re.compile(r"[\w@$][\w@$.-]*")
+_NUMBERS = {
+    "number": (re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?"), "a plain number such as -1250.5"),
+    "integer": (re.compile(r"-?(0|[1-9][0-9]*)"), "a whole number such as -1250"),
+}
+"""For each form of a field that takes only numbers, the JSON that it accepts and how an error describes that."""
+_FORMS = ("", "json", "raw", "date", *_NUMBERS)
 
 
 class NotBindable(Exception):
@@ -86,7 +94,9 @@ Syntax = Callable[[Slot], Escape | None]
 
 class Template:
     """``{name}`` is escaped as ``syntax`` requires, ``{name:json}`` is encoded as JSON first, and ``{name:raw}`` is
-    not escaped. Raises ValueError for a template that can never be filled."""
+    not escaped. ``{name:number}``, ``{name:integer}`` and ``{name:date}`` refuse a value of any other form.
+
+    Raises ValueError for a template that can never be filled."""
 
     def __init__(self, text: str, syntax: Syntax | None = None) -> None:
         try:
@@ -102,11 +112,11 @@ class Template:
                 self._parts.append(literal.encode())
             if name is None:
                 continue
-            if form not in ("", "json", "raw") or conversion or not (name.isidentifier() or _NAME.fullmatch(name)):
-                shown = name + (f":{form}" if form else "")
-                raise ValueError(f"{{{shown}}} is not a field name (double a brace to make it literal)")
+            if form not in _FORMS or conversion or not (name.isidentifier() or _NAME.fullmatch(name)):
+                written = name + (f":{form}" if form else "")
+                raise ValueError(f"{{{written}}} is not a field name (double a brace to make it literal)")
             slot = Slot(name, outline[:offset], outline[offset + 1 :], form == "json")
-            self._parts.append(_Field(name, slot.as_json, syntax(slot) if syntax and form != "raw" else None))
+            self._parts.append(_Field(name, form, syntax(slot) if syntax and form != "raw" else None))
             offset += 1
 
     def bytes(self, values: Values) -> bytes:
@@ -120,8 +130,10 @@ class Template:
     def value(self, values: Values) -> Any:
         """Fill in the template. The result is a string, unless the template is just one field, which keeps its type."""
         match self._parts:
-            case [_Field(name, False)]:
+            case [_Field(name, "" | "raw")]:
                 return values.value(name)
+            case [_Field(_, form)] if form in _NUMBERS:
+                return parse(self.bytes(values))
         return self.fill(values)
 
 
@@ -133,12 +145,17 @@ def required_fields(*templates: Template | None) -> set[str]:
 
 class _Field(NamedTuple):
     name: str
-    as_json: bool
+    form: str
     escape: Escape | None
 
     def render(self, values: Values) -> bytes:
         value: Any
-        if self.as_json:
+        if self.form in _NUMBERS:
+            value = data = self._number(values.value(self.name))
+        elif self.form == "date":
+            value = self._date(values.value(self.name))
+            data = value.encode()
+        elif self.form == "json":
             value = data = encode(values.value(self.name))
         elif self.name == "payload":
             value = data = values.payload
@@ -149,6 +166,24 @@ class _Field(NamedTuple):
             return data if self.escape is None else self.escape(_decode(data), value).encode()
         except ValueError as error:
             raise NotBindable(f"{self.name!r} {error}") from None
+
+    def _number(self, value: Any) -> bytes:
+        """The number with the digits that it was given in, so that 12.50 keeps its zero."""
+        pattern, wanted = _NUMBERS[self.form]
+        text = value.strip(" ") if isinstance(value, str) else encode(value).decode()
+        if not pattern.fullmatch(text):
+            raise NotBindable(f"{self.name!r} is {shown(value)}, and the effect needs {wanted}")
+        try:
+            parse(text)
+        except InvalidValue as error:
+            raise NotBindable(f"{self.name!r} is invalid: {error}") from None
+        return text.encode()
+
+    def _date(self, value: Any) -> str:
+        with suppress(ValueError):
+            if isinstance(value, str) and date.fromisoformat(text := value.strip(" ")).isoformat() == text:
+                return text
+        raise NotBindable(f"{self.name!r} is {shown(value)}, and the effect needs a date such as 2027-01-31")
 
 
 def _decode(data: bytes) -> str:
