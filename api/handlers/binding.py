@@ -19,6 +19,7 @@ CALLS_MAX = 8
 """How many calls may run at once. Each takes a thread, or a turn on a resource's connection."""
 MISFIT_CHARACTERS_MAX = 500
 _DIGEST = bytes(16)
+_UNUSABLE = "the effect is unusable: "
 
 
 class BindingCalls:
@@ -35,7 +36,7 @@ class BindingCalls:
         self._require_leader()
         definition = definition_with(self._effects, name, effect)
         if effect in definition.left_out:
-            reply(Misfits([""] * len(candidates), f"the effect is unusable: {definition.left_out[effect]}"), None)
+            reply(Misfits([""] * len(candidates), _UNUSABLE + definition.left_out[effect]), None)
             return
         if self._running >= CALLS_MAX:
             raise Busy(f"this node is already checking {CALLS_MAX} sets of payloads", next_step="retry")
@@ -49,7 +50,8 @@ class BindingCalls:
             except FencepostError as error:
                 found = Binding([""] * len(attempts), error.message)
             misfits = [encodable(each, MISFIT_CHARACTERS_MAX) for each in found.misfits]
-            return Misfits(misfits, encodable(found.unchecked))
+            reason = capabilities(definition.resource).unusable_effects.get(effect)
+            return Misfits(misfits, encodable(_UNUSABLE + reason if reason else found.unchecked))
 
         def answered(misfits: Misfits | None, error: BaseException | None) -> None:
             self._running -= 1

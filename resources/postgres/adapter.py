@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from ...base.errors import FenceError
 from ...base.logs import get_logger
 from ...base.token import FencingToken
-from ...outbox.capabilities import Success
+from ...outbox.capabilities import Binding, Success
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, fence_of
@@ -48,6 +48,7 @@ from .ledger_connection import LedgerConnection
 from .reader import LedgerReader
 from .sighting import sight
 from .tables import Dedupe
+from .trial import READ_ONLY, Trial
 
 if TYPE_CHECKING:
     from .settings import Settings
@@ -102,6 +103,7 @@ class PostgresResource(LedgerAdapter):
         self._guard = Guard(name)
         self._lookups = Lookups()
         self._lock = asyncio.Lock()
+        self._is_closed = False
         spare = self._spare = PostgresConnection(name, url, bounds=bounds, tls=settings)
         self._reader = LedgerReader(name, spare, self._connection, self._lock)
 
@@ -118,12 +120,27 @@ class PostgresResource(LedgerAdapter):
     def _required_fields(self, effect: str) -> set[str]:
         return self._statements[effect].required_fields()
 
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        return await Trial(self._statements[effect], attempts, self._read_only_turn).run()
+
+    @contextlib.asynccontextmanager
+    async def _read_only_turn(self) -> AsyncIterator[Session]:
+        async with self._lock:
+            if self._is_closed:  # A reload has replaced this adapter, so nobody would close a new connection.
+                raise unavailable(self.name, "it is not open")
+            await self._describe()
+            async with self._connection.transaction() as connection:
+                await connection.execute(READ_ONLY)
+                await self._catalog.verify(connection)
+                yield connection
+
     async def open(self) -> None:
         """Connect, create the ledger, execute the schema and check every statement.
 
         Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. :class:`EffectUnusable` comes last.
         """
         async with self._lock:
+            self._is_closed = False
             if self.unusable_effects and await self._connection.open() is self._catalog.described_on:
                 async with self._connection.transaction() as connection:
                     for effect in self.unusable_effects:
@@ -250,6 +267,7 @@ class PostgresResource(LedgerAdapter):
         """Wait for the current call, then disconnect. Safe to call twice."""
         await self._reader.close()
         async with self._lock:
+            self._is_closed = True
             await self._connection.close()
 
     # -- one transaction ---------------------------------------------------------------------------

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from ...base.errors import ConfigurationError
@@ -65,8 +66,11 @@ class Statement:
         if type(error).__name__ == "UnsupportedClientFeatureError":
             return f"{error.args[0]}; pass it as a string (:name::text::type), or return it with to_jsonb()"
         found = _PARAMETER.search(getattr(error, "context", None) or str(error))
-        name = found and dict(enumerate(self._names, 1)).get(int(found[1]))
-        return f"{name!r}: {error}" if name else str(error)
+        return self.naming(int(found[1]) if found else 0, str(error))
+
+    def naming(self, number: int, message: str) -> str:
+        """The message, after the name of the parameter ``$number`` if there is one."""
+        return f"{self._names[number - 1]!r}: {message}" if 0 < number <= len(self._names) else message
 
     @property
     def is_prepared(self) -> bool:
@@ -111,8 +115,13 @@ class Statement:
 
     def bind(self, attempt: Attempt) -> list[Any]:
         """The values of ``$1``, ``$2`` … Raises :class:`NotBindable`, naming what is missing or does not fit."""
-        types = iter(self._types)
-        return list(parameters_of(self._names, attempt, lambda name, value: fit(name, value, next(types))).values())
+        return _bind(self._names, self._types, attempt)
+
+    def binder(self) -> Callable[[Attempt], list[Any]]:
+        """:meth:`bind` for another thread. Until the server has told the types, it only looks for the fields."""
+        if self.is_prepared:
+            return partial(_bind, self._names, tuple(self._types))
+        return lambda attempt: list(parameters_of(self._names, attempt, lambda _, value: value).values())
 
     async def run(self, connection: Session, values: Sequence[list[Any]]) -> list[bytes]:
         """Execute the statement once per set of values, in one round trip.
@@ -128,3 +137,8 @@ class Statement:
             return [result_of([dict(zip(self._keys, row, strict=False)) for row in rows])]
         count = self._prepared.get_statusmsg().rpartition(" ")[2]
         return [b'{"rows":%d}' % int(count if count.isdigit() else 0)]
+
+
+def _bind(names: Sequence[str], types: Sequence[Type], attempt: Attempt) -> list[Any]:
+    wanted = iter(types)
+    return list(parameters_of(names, attempt, lambda name, value: fit(name, value, next(wanted))).values())

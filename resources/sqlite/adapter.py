@@ -13,13 +13,14 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from ...base.errors import FenceError, Outcome, ResourceUnavailable
+from ...base.errors import FenceError, FencepostError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.token import FencingToken
-from ...outbox.capabilities import EffectUnusable, Success
+from ...outbox.capabilities import Binding, EffectUnusable, Success
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, Found, ModeReport
 from ...outbox.sighting import Sighting
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
+from ..common.binding import aside
 from ..common.errors import as_outage
 from ..common.ledger.decisions import Decisions
 from ..common.ledger.modes import check_step
@@ -38,7 +39,7 @@ from ..common.sql.ledger import (
     refusal_row,
 )
 from ..common.sql.successes import ids_of, judge_successes
-from . import tables
+from . import tables, trial
 from .batch import Batch
 from .connection import SqliteConnection
 from .effect import Statement, TableMissing
@@ -101,6 +102,17 @@ class SqliteResource(LedgerAdapter):
 
     def _required_fields(self, effect: str) -> set[str]:
         return self._statements[effect].required_fields()
+
+    async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
+        def read() -> list[str]:
+            with self._connection.transaction(write=False) as connection:
+                return [sql for (sql,) in connection.execute(trial.READ_SCHEMA)]
+
+        try:
+            schema = await self._thread.call(read)
+        except FencepostError as error:
+            return await aside(trial.without_schema, self._statements[effect], attempts, error.message)
+        return await aside(trial.try_on_copy, self._statements[effect], schema, attempts)
 
     async def open(self) -> None:
         """Open or create the file, execute the schema and check every statement.

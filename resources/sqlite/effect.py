@@ -54,8 +54,8 @@ class Statement:
     def __init__(self, resource: str, effect: str, sql: str, warned: set[tuple[str, str]] | None = None) -> None:
         self.resource = resource
         self.effect = effect
-        self._source = sql.removeprefix("\ufeff")
-        self.sql = _PARAMETERS.sub(lambda found: found[0].replace(".", _DOT) if found[1] else found[0], self._source)
+        self.source = sql.removeprefix("\ufeff")
+        self.sql = _PARAMETERS.sub(lambda found: found[0].replace(".", _DOT) if found[1] else found[0], self.source)
         self.problem = ""
         """Why the last :meth:`check` has failed; empty if it has not."""
         self._fields: list[str] = []
@@ -68,10 +68,24 @@ class Statement:
         """The multi-row form of this INSERT, or None if that form could give a different result."""
         self.tables: frozenset[str] = frozenset()
         """The tables that the statement writes to, including through triggers. Set by :meth:`check`."""
+        self.target = ""
+        """The table that the statement writes to directly. Set by :meth:`check`."""
 
     @property
     def checked(self) -> bool:
         return self._names is not None
+
+    @property
+    def converts_values(self) -> bool:
+        """Whether it writes rows, whose columns convert its values."""
+        return bool(self._showing_rows)
+
+    def copy_on(self, connection: sqlite3.Connection, sql: str) -> Statement:
+        """This effect with ``sql``, for a copy of the database. It logs no warnings. Raises as :meth:`check` does."""
+        copy = Statement(self.resource, self.effect, sql)
+        copy.check(connection)
+        copy._text.watch(connection, "", ())
+        return copy
 
     def check(self, connection: sqlite3.Connection) -> None:
         """Compile the statement without running it.
@@ -109,7 +123,7 @@ class Statement:
             connection.set_authorizer(None)
         self._names = list(names)
         self._fields = [name.replace(_DOT, ".") for name in names]
-        self.tables = frozenset(authorizer.written)
+        self.tables, self.target = frozenset(authorizer.written), authorizer.target
         # Do not merge inserts if foreign keys are on. They are checked at the end of a statement, so a later attempt's
         # row could satisfy an earlier attempt's key.
         (foreign_keys,) = connection.execute("PRAGMA foreign_keys").fetchone()
@@ -124,7 +138,7 @@ class Statement:
         self._text.watch(connection, authorizer.target if self._showing_rows else "", self._names)
 
     def _error(self, why: str) -> ConfigurationError:
-        return unusable(self.resource, self.effect, "SQL is", why.replace(_DOT, "."), self._source.strip())
+        return unusable(self.resource, self.effect, "SQL is", why.replace(_DOT, "."), self.source.strip())
 
     def required_fields(self) -> set[str]:
         return required_fields(self._fields)
@@ -133,7 +147,11 @@ class Statement:
         """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""
         if self._names is None:
             raise AssertionError("bind before check")
-        return dict(zip(self._names, parameters_of(self._fields, attempt, fit).values(), strict=True))
+        return dict(zip(self._names, self.values_of(attempt).values(), strict=True))
+
+    def values_of(self, attempt: Attempt) -> dict[str, Any]:
+        """The values of the fields that the last successful :meth:`check` has found. For any thread."""
+        return parameters_of(self._fields, attempt, fit)
 
     def bind_all(self, attempts: Sequence[Attempt]) -> list[tuple[Any, ...]]:
         """A row of parameters for each attempt. Raises :class:`NotBindable` if any must be executed on its own."""

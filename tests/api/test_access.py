@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.api.handlers.binding import CALLS_MAX
 from fencepost.base.errors import FencepostError, NotLeader
 from fencepost.base.principal import ANONYMOUS, Certificate, Unauthenticated, make_token, token_hash
 from fencepost.outbox.requests import ProposeRequest, SubmitRequest, Wait
@@ -91,6 +92,30 @@ def test_submitter_can_use_only_the_resources_that_its_role_allows(world):
     probe = shop.call("status", probe=True)
     assert probe["leader"] == leader.name
     assert "ledger" not in str(probe)
+
+
+def test_submitter_may_try_payloads_only_on_its_own_resources(world):
+    def bind(role, resource="ledger", node=None, count=1):
+        caller = Caller(world, node or world.leader(), role)
+        return caller.call("resource.bind", resource=resource, effect="credit", candidates=[["a", "", b"{}"]] * count)
+
+    assert bind("submit:led*")["misfits"] == bind("read")["misfits"] == [""]
+    assert "cannot check values" in bind("read")["unchecked"]
+    assert bind("submit:mail").code == bind("submit:ledger", "unknown").code == "PERMISSION_DENIED"
+    assert bind("submit", "unknown").code == "NOT_FOUND"
+    assert bind("read", node=follower(world)).code == "NOT_LEADER"
+    assert len(bind("read", count=1000)["misfits"]) == 1000
+    assert bind("read", count=1001).code == "COMMAND_INVALID"
+
+
+def test_a_node_tries_only_so_many_sets_of_payloads_at_once(world):
+    caller, connection = Caller(world, world.leader(), "submit"), FakeConnection()
+    parameters = {"resource": "ledger", "effect": "credit", "candidates": []}
+    for number in range(CALLS_MAX + 1):
+        caller.node.process.loop.call_soon(caller.handler.call, connection, number, "resource.bind", parameters)
+    world.until(lambda: len(connection.replies) == CALLS_MAX)
+    assert connection.errors[CALLS_MAX].code == "BUSY"
+    assert caller.call("resource.bind", **parameters)["misfits"] == []
 
 
 def test_new_access_token_works_at_once_on_every_running_node(world):

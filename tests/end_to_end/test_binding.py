@@ -9,7 +9,8 @@ import pytest
 from fencepost.api.resources import BindPayloads, Candidate
 from fencepost.transport.client.api import Client
 
-from ..project.test_docs import ROOT, blocks
+from ..project.documents import blocks
+from ..project.tree import ROOT
 from ..servers.http_api import http_api, http_api_server
 from .support import endpoints, fencepost, steady
 

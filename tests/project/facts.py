@@ -310,6 +310,8 @@ LIMITS = {
         ("transport.tls.server:HANDSHAKE_SHARE", "Share of time for strangers' TLS, per port", "They wait"),
         ("transport.wire.framing:HANDSHAKE_BODY_BYTES_MAX", "Frame before the handshake", "Disconnected"),
         ("transport.wire.framing:BODY_BYTES_MAX", "Frame after the handshake", "The request fails"),
+        ("api.resources:CANDIDATES_MAX", "Payloads in one `resource.bind`", "COMMAND_INVALID"),
+        ("api.handlers.binding:CALLS_MAX", "Calls of `resource.bind` at once", "BUSY"),
     ],
     "The HTTP port": [
         ("transport.http.port:CONNECTIONS_MAX", "Connections", "An idle one is closed"),

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, closing
 
 import pytest
 
-from fencepost.api.resources import GetEffectFields
+from fencepost.api.resources import BindPayloads, Candidate, GetEffectFields
 from fencepost.base.errors import ConfigurationError
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
@@ -160,6 +160,13 @@ def test_a_node_starts_with_an_unusable_effect_whose_commands_run_after_a_reload
             failing = [name for name, check in status.readiness.items() if not check.ok]
             assert failing == ([] if says in FOUND_BY_TARGET else ["definitions"])
             await client.ask(GetEffectFields("ledger", "refund"))
+            candidates = [Candidate("a", "", PAYLOAD), Candidate("b", "", b"{}")]
+            unusable = await client.ask(BindPayloads("ledger", "refund", candidates))
+            assert (unusable.misfits[0], says in unusable.unchecked) == ("", True)
+            usable = await client.ask(BindPayloads("ledger", "credit", candidates))
+            is_checked = kind not in ("python", "spool")
+            assert [*map(bool, usable.misfits)] == [False, is_checked and kind != "http"]  # Its effect has no fields.
+            assert (not usable.unchecked) == is_checked
             for dry_run in (True, False):
                 (warning,) = (await client.reload(configuration.node.client, dry_run=dry_run)).warnings
                 assert warning.startswith("resources.ledger.effects.refund is unusable")
