@@ -163,7 +163,8 @@ class Journal:
                     "forgotten it; check the resource, because a run without --resume-file submits it as a new command"
                 )
             return None
-        status = Status(found.state, "" if found.result is None else dumps(found.result), found.error or "")
+        result = "" if found.result is None else dumps(found.result, separators=(",", ":"))
+        status = Status(found.state, result, found.error or "")
         confirmed = recorded._replace(status=status)
         if recorded.is_own:
             # A failed command may have been redriven or resolved since.

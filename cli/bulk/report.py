@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from ...outbox.state.command_state import CommandState
 from ..output import Renderer
 from .summary import Ending, Fate, Summary
 
@@ -20,28 +21,40 @@ class Report:
         self._outages: set[str] = set()
 
     def problem(self, ending: Ending) -> None:
-        if (error := ending.error) is None or self._render.machine:
+        if (error := ending.error) is None:
             return
         if ending.fate is Fate.NOT_SUBMITTED:
             # All lines in flight get the same cluster error: show it once.
             if error.code in self._outages:
                 return
             self._outages.add(error.code)
-        self._problems += 1
-        if self._problems <= PROBLEMS_SHOWN:
-            name = f" {ending.operation_id}" if ending.operation_id else ""
-            fate = f"{ending.fate.words} earlier" if ending.is_earlier else ending.fate.words
-            self._render.warning(f"line {ending.line}{name}: {fate}: {error.code}: {error.message}")
+        fate = f"{ending.fate.words} earlier" if ending.is_earlier else ending.fate.words
+        self.warn(ending.line, ending.operation_id, f"{fate}: {error.code}: {error.message}")
 
-    def show_check(self, replayed: int, repeated: int, unchecked: list[str]) -> None:
+    def warn(self, line: int, operation_id: str, text: str) -> None:
+        if not self._render.machine:
+            self._problems += 1
+            if self._problems <= PROBLEMS_SHOWN:
+                self._render.warning(f"line {line}{' ' if operation_id else ''}{operation_id}: {text}")
+
+    def show_check(self, unchecked: list[str]) -> None:
         """The summary of a dry run. Its valid lines include those that would be ``replayed``."""
         summary, found = self._summary, self._summary.as_dict()
-        valid = summary.fates[Fate.DONE] + summary.fates[Fate.REPLAYED] - repeated
+        repeated, replayed, in_doubt = summary.repeated, summary.known.total(), summary.known[CommandState.IN_DOUBT]
+        valid = summary.fates[Fate.DONE] - repeated
         counts = {"lines": found["lines"], "valid": valid, "repeated": repeated, "refused": found["refused"]}
         counts |= {"conflicts": found["conflicts"], "new": valid - replayed, "replayed": replayed}
         others = ("replaced", "failed_earlier", "formatted_numbers", "ambiguous_dates", "stopped", "interrupted")
-        body = counts | {key: found[key] for key in (*others, "unread", "problems")} | {"unchecked": unchecked}
+        body = (
+            counts
+            | {key: found[key] for key in (*others, "unread", "problems")}
+            | {"in_doubt": in_doubt, "unchecked": unchecked}
+        )
         footer = self._remarks("would not be")
+        if in_doubt:
+            footer.append(
+                f"in doubt: {in_doubt} of the replayed commands; a real run stops there until they are resolved"
+            )
         footer += [f"not checked: {each}" for each in unchecked]
         footer += [*self._next_step(), "this was a dry run: nothing was submitted"]
         self._warn_of_more()

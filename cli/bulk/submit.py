@@ -13,7 +13,7 @@ from typing import IO, Any
 from ...outbox.requests import Answer, Wait
 from ...outbox.state.codec import Command, check_command
 from ...outbox.state.command_state import CommandState
-from ...outbox.state.record import TERMINAL
+from ...outbox.state.record import AT_REST
 from ...transport.client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
 from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, run_async
 from ..input_files import open_source
@@ -134,7 +134,7 @@ class _Bulk:
                 self._report.show_summary()
 
     async def rehearse(self) -> None:
-        summary, replayed, repeated = self.summary, 0, 0
+        summary = self.summary
         async with self._client as client:
             target = await self._target()
             if target.unknown_name:
@@ -146,20 +146,28 @@ class _Bulk:
             try:
                 with self._counting():
                     async for row in with_warnings(self._rows(rehearsal), self._check, self._warn, summary):
-                        if isinstance(row, Row):
-                            ending = _foreseen_ending(row)
-                            repeated += row.is_repeat
-                            if not row.is_repeat and row.forecast:
-                                replayed += row.forecast.state is not None
-                                summary.replaced += bool(row.forecast.replaces)
-                                summary.failed_earlier += row.forecast.state in TERMINAL - {CommandState.SUCCEEDED}
-                        else:
-                            ending = row.ending
+                        ending = self._foreseen(row) if isinstance(row, Row) else row.ending
                         self._ended(ending)
                         if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
                             break
             finally:
-                self._report.show_check(replayed, repeated, list(rehearsal.unchecked))
+                self._report.show_check(list(rehearsal.unchecked))
+
+    def _foreseen(self, row: Row) -> Ending:
+        forecast, summary = row.forecast, self.summary
+        assert forecast is not None
+        if row.is_repeat:
+            summary.repeated += 1
+        elif forecast.state is None:
+            summary.replaced += bool(forecast.replaces)
+        else:
+            summary.known[forecast.state] += 1
+            if forecast.state in AT_REST - {CommandState.SUCCEEDED}:
+                summary.failed_earlier += forecast.state is not CommandState.IN_DOUBT
+                self._report.warn(
+                    row.line, forecast.id, f"would be replayed, and is {forecast.state}: {forecast.error}"
+                )
+        return Ending(row.line, forecast.id, Fate.DONE, None, Status(forecast.state or "valid", "", forecast.error))
 
     async def _target(self) -> Target:
         needed = self._options["check_names"]
@@ -188,13 +196,6 @@ class _Bulk:
             raise
         finally:
             self.summary.close(self._total, interrupted=interrupted)
-
-
-def _foreseen_ending(row: Row) -> Ending:
-    assert row.forecast is not None
-    status = Status(row.forecast.state or "valid", "", row.forecast.error)
-    fate = Fate.REPLAYED if row.is_repeat or row.forecast.state else Fate.DONE
-    return Ending(row.line, row.command.operation_id, fate, None, status)
 
 
 def _check_distinct(results: os.PathLike[str], stream: IO[bytes], resume_file: os.PathLike[str] | None) -> None:

@@ -86,6 +86,10 @@ class Summary:
     """Lines whose command has replaced another one in this run."""
     failed_earlier: int = 0
     """Lines whose command has failed, and was submitted by an earlier run or line."""
+    repeated: int = 0
+    """In a dry run, the lines that equal an earlier one."""
+    known: Counter[str] = field(default_factory=Counter)
+    """In a dry run, the other lines whose command the cluster has, by its state."""
     formatted_numbers: list[str] = field(default_factory=list)
     """The CSV columns that have values such as ``12,50`` or ``#DIV/0!``."""
     ambiguous_dates: list[str] = field(default_factory=list)

@@ -8,6 +8,14 @@ from .nodes import Cluster
 from .running import run
 
 FATES = ("done", "replayed", "failed", "refused", "not_submitted", "unknown")
+PAYOUTS = """
+[resources.ledger]
+kind = "sqlite"
+path = "ledger.db"
+schema = "CREATE TABLE IF NOT EXISTS payouts(operation TEXT, payee TEXT, cents INTEGER CHECK (cents > 0))"
+effects.credit.sql = "INSERT INTO payouts VALUES (:operation_id, :payee, :cents) RETURNING payee"
+"""
+"""A payout fails unless its amount is positive."""
 
 
 def write(path: Path, rows: list[Any]) -> str:

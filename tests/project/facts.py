@@ -105,12 +105,14 @@ KINDS: dict[str, tuple[str, str]] = {
     "Submission": ("`submit`", "id, resource, effect, lane, wait, state, replayed, index, term, result, error"),
     "BulkSummary": (
         "`submit --bulk`",
-        "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `stopped`, `problems`, "
-        "`reroutes` (switches between nodes), `longest_reroute_s`",
+        "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `replaced`, `failed_earlier`, "
+        "`stopped`, `interrupted`, `unread`, `problems`, `reroutes` (switches between nodes), "
+        "`longest_reroute_s`",
     ),
     "BulkCheck": (
         "`submit --bulk --dry-run`",
-        "`lines`, `valid`, `repeated`, `refused`, `conflicts`, `stopped`, `problems`",
+        "`lines`, `valid`, `repeated`, `refused`, `conflicts`, `new`, `replayed`, `replaced`, `failed_earlier`, "
+        "`in_doubt`, `unchecked`, `stopped`, `problems`",
     ),
     "BulkProgress": ("`submit --bulk`, stderr", "`ended`, `total`, a count per outcome"),
     "OperationId": ("`submit`, stderr", "`id`, before anything is sent"),
@@ -491,6 +493,8 @@ LIMITS = {
         ("runtime.guards.scripts:IDLE_TIMEOUT_S", "Idle time in a guarded PostgreSQL transaction", "Session ended"),
         ("cli.input_files:RECORD_CHARACTERS_MAX", "Characters in an input record", "Refused"),
         ("outbox.dispatch.choosing.queue:BLOCKED_LANES_SHOWN", "Blocked lanes listed per resource", "Only counted"),
+        ("outbox.state.replacement:REPLACEMENTS_MAX", "Replacements in a row for one id", "Refused"),
+        ("cli.bulk.results:CELL_CHARACTERS_MAX", "Characters of a result or error in a CSV results file", "Cut"),
         ("cli.bulk.summary:PROBLEMS_MAX", "Problems listed in a bulk summary", "Only counted"),
         ("jepsen.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],

@@ -1,0 +1,196 @@
+"""``submit --bulk --replace``, and what the dry run learns from the leader."""
+
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from fencepost import Client, Command, Wait
+from fencepost.base.errors import NotFound, OperationIdReused
+from fencepost.cli.bulk.replays import Replacement, Sender
+from fencepost.outbox.state.replacement import REPLACEMENTS_MAX
+from fencepost.raft.core.level import LevelTooLow
+
+from .bulk_helpers import PAYOUTS, bulk, counts, write
+from .nodes import Cluster
+from .running import run, run_json
+
+REPLACE = ("--replace", "failed")
+
+
+@pytest.fixture
+def payouts(tmp_path):
+    with Cluster(tmp_path, definitions=PAYOUTS) as cluster:
+        yield cluster
+
+
+def file_of(cluster, *rows):
+    return write(cluster.folder / "in.csv", ["id,payee,cents", *rows])
+
+
+def paid(cluster):
+    with closing(sqlite3.connect(cluster.folder / "ledger.db")) as database:
+        return database.execute("SELECT operation, cents FROM payouts ORDER BY rowid").fetchall()
+
+
+def dry(cluster, source, *more, target=("ledger", "credit")):
+    return run_json("submit", *target, "--bulk", source, "--endpoints", cluster.endpoints, "--dry-run", *more)
+
+
+def picked(body, *keys):
+    return tuple(body[key] for key in keys)
+
+
+@pytest.mark.parametrize("resumes", [False, True])
+def test_a_corrected_row_is_paid_once_however_often_either_file_is_run(payouts, resumes):
+    options = (
+        *REPLACE,
+        "--lane-field",
+        "payee",
+        *(("--resume-file", str(payouts.folder / "resume")) if resumes else ()),
+    )
+    wrong, right = ("a,x,1", "b,x,-2", "c,x,-3"), ("a,x,1", "b,x,2", "c,x,3")
+    assert bulk(payouts, file_of(payouts, *wrong), *options)[0] == 8
+    end = payouts.settle()
+    code, body = dry(payouts, file_of(payouts, *right), *options)
+    assert (code, *picked(body, "valid", "new", "replayed", "replaced", "unchecked")) == (0, 3, 2, 1, 2, [])
+    assert payouts.settle() == end
+    outcomes = [bulk(payouts, file_of(payouts, *rows), *options) for rows in (right, right, wrong, right)]
+    assert [(code, *picked(body, "replaced", "failed_earlier")) for code, body in outcomes] == [
+        *((0, 2, 0), (0, 0, 0), (8, 0, 2), (0, 0, 0)),
+    ]
+    assert paid(payouts) == [("a", 1), ("b~r1", 2), ("c~r1", 3)]
+    assert picked(payouts.get("b"), "state", "replaced_by", "redrivable") == ("failed", "b~r1", False)
+    result = run("command", "redrive", "b", "--endpoints", payouts.endpoints)
+    assert (result.exit_code, "it was replaced by 'b~r1'" in result.stderr) == (6, True)
+    code, body = bulk(payouts, file_of(payouts, "b,x,22"), *options)
+    assert (code, "it has succeeded" in body["problems"][0]["message"]) == (6, True)
+
+
+def test_a_row_that_keeps_failing_uses_up_an_id_only_when_it_changes(payouts):
+    for rows in (["a,x,-1"], ["a,x,-1"], ["a,x,-1"], ["a,x,-2"], ["a,x,-2"], ["a,x,3", "a,x,3", "a,x,4"]):
+        _, body = bulk(payouts, file_of(payouts, *rows), *REPLACE)
+    assert counts(body) == {"done": 1, "replayed": 1, "refused": 1}
+    assert (payouts.ids(), paid(payouts)) == (["a", "a~r1", "a~r2", "a~r3"], [("a~r3", 3)])
+
+
+def test_the_number_of_replacements_is_limited(payouts):
+    codes = [bulk(payouts, file_of(payouts, f"a,x,-{each + 1}"), *REPLACE)[0] for each in range(REPLACEMENTS_MAX + 2)]
+    assert codes == [8] * (1 + REPLACEMENTS_MAX) + [6]
+
+
+def test_a_resume_file_remembers_a_replacement_that_the_cluster_has_lost(payouts, tmp_path):
+    resume = ("--resume-file", str(tmp_path / "resume"))
+    for rows in ("a,x,-1", "a,x,1"):
+        bulk(payouts, file_of(payouts, rows), *REPLACE, *resume)
+    with Cluster(tmp_path / "founded again", definitions=PAYOUTS) as other:
+        code, body = bulk(other, file_of(other, "a,x,1"), *REPLACE, *resume)
+        assert (code, counts(body), paid(other)) == (5, {"unknown": 1}, [])
+
+
+@pytest.mark.parametrize("state", ["succeeded", "committed", "dispatched", "retry-wait", "in-doubt"])
+def test_a_command_that_may_take_effect_is_not_replaced(cluster, tmp_path, state):
+    name = f"{state[:2].upper()}-{state}"
+    cluster.add(state, name)
+    target, source = picked(cluster.get(name), "resource", "effect"), write(tmp_path / "in", [{"id": name}])
+    options = (
+        "submit",
+        *target,
+        "--bulk",
+        source,
+        "--endpoints",
+        cluster.endpoints,
+        *REPLACE,
+        "--replace",
+        "cancelled",
+    )
+    for flags in (("--dry-run",), ()):
+        code, body = run_json(*options, *flags)
+        assert (code, body["conflicts"], "is not replaced, because" in body["problems"][0]["message"]) == (6, 1, True)
+    assert cluster.ids() == [name]
+    cluster.held.clear()
+
+
+def test_a_cancelled_row_runs_only_if_that_is_asked_for(payouts):
+    payouts.client.pause("ledger")
+    source = file_of(payouts, "a,x,1")
+    bulk(payouts, source, "--wait", "committed")
+    payouts.client.cancel("a")
+    payouts.client.resume("ledger")
+    assert (bulk(payouts, source, *REPLACE)[0], paid(payouts)) == (8, [])
+    assert [bulk(payouts, source, "--replace", "cancelled")[0] for _ in range(2)] == [0, 0]
+    assert paid(payouts) == [("a~r1", 1)]
+
+
+def test_replacing_a_dead_letter_frees_its_lane(tmp_path):
+    with Cluster(tmp_path, definitions=PAYOUTS + 'on_dead = "block"\n') as cluster:
+        cluster.client.submit(Command("a", "ledger", "credit", "x", {}, 0, 1))
+        cluster.client.submit(Command("b", "ledger", "credit", "x", {"payee": "x", "cents": 2}), wait=Wait.COMMITTED)
+        assert bulk(cluster, file_of(cluster, "a,x,1"), *REPLACE, "--lane-field", "payee")[0] == 0
+        assert (paid(cluster), cluster.get("a")["state"]) == ([("b", 2), ("a~r1", 1)], "failed")
+
+
+async def send(cluster, original_id):
+    command = Command(f"{original_id}~r1", "ledger", "credit", "", b'{"cents":1,"payee":"x"}')
+    async with Client(cluster.endpoints.split(",")) as client:
+        replacement = Replacement.of(command, original_id, also_if_stopped=False)
+        return await Sender(client, print).submit(replacement, wait=Wait.DONE)
+
+
+async def test_the_log_refuses_a_replacement_whose_forecast_is_out_of_date(payouts):
+    async with Client(payouts.endpoints.split(",")) as client:
+        await client.submit(Command("a", "ledger", "credit", "", {"payee": "x", "cents": 1}))
+    with pytest.raises(OperationIdReused, match="it has succeeded"):
+        await send(payouts, "a")
+    assert paid(payouts) == [("a", 1)]
+
+
+def test_replacing_needs_feature_level_8(tmp_path):
+    cluster = Cluster(tmp_path, definitions=PAYOUTS)
+    file = tmp_path / "n1.toml"
+    file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\ninitial_level = 7\n"))
+    with cluster:
+        bulk(cluster, file_of(cluster, "a,x,-1"))
+        source = file_of(cluster, "new,x,1", "a,x,1")
+        for code, body in (dry(cluster, source, *REPLACE), bulk(cluster, source, *REPLACE)):
+            assert (code, body["stopped"]) == (6, "at line 2: LEVEL_TOO_LOW")
+        with pytest.raises(LevelTooLow):
+            cluster._run(send(cluster, "a"))
+        assert cluster.ids() == ["a"]
+
+
+def test_a_dry_run_knows_the_ids_that_the_cluster_has(payouts):
+    bulk(payouts, file_of(payouts, "a,x,1", "b,x,-2", "c,x,-3"))
+    source = file_of(payouts, "a,x,1", "b,x,-2", "c,x,3", "d,x,4", "d,x,4", "d,x,5")
+    code, body = dry(payouts, source)
+    assert (code, [problem["line"] for problem in body["problems"]]) == (6, [4, 7])
+    assert picked(body, "valid", "new", "replayed", "failed_earlier", "repeated", "conflicts") == (3, 1, 2, 1, 1, 2)
+    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints)
+    assert "line 3 b: failed earlier: COMMAND_FAILED" in result.stderr
+    assert "were not executed again" in result.stdout
+
+
+def test_a_dry_run_warns_of_a_command_in_doubt(cluster, tmp_path):
+    cluster.add("in-doubt", "W1", payload={"id": "W1", "lane": "W"})
+    source = write(tmp_path / "in", [{"id": "W1", "lane": "W"}])
+    code, body = dry(cluster, source, "--lane-field", "lane", target=("bank", "crash"))
+    assert (code, *picked(body, "replayed", "in_doubt", "failed_earlier")) == (0, 1, 1, 0)
+
+
+def test_a_dry_run_takes_payloads_that_need_several_requests(payouts):
+    source = write(payouts.folder / "in", [{"id": f"big{n}", "payee": "x" * 900_000, "cents": 1} for n in range(12)])
+    code, body = dry(payouts, source)
+    assert (code, *picked(body, "new", "unchecked")) == (0, 12, [])
+
+
+def test_a_dry_run_says_what_it_could_not_check(payouts):
+    source = file_of(payouts, "a,x,1", "a,x,2")
+    payouts.tap.refused["command.check"] = NotFound("no method 'command.check' in this version")
+    old = dry(payouts, source)
+    assert bulk(payouts, source, *REPLACE)[1]["stopped"] == "at line 2: LEVEL_TOO_LOW"
+    payouts.stop("n1")
+    for (code, body), why in ((old, "older than 0.8.0"), (dry(payouts, source, "--timeout", "200ms"), "")):
+        assert (code, *picked(body, "valid", "conflicts")) == (6, 1, 1)
+        assert [each.split()[1] for each in body["unchecked"]] == ["ids", "payloads"]
+        assert why in json.dumps(body["unchecked"])

@@ -1,0 +1,262 @@
+"""``submit --bulk`` with ``--map``, ``--encoding`` and ``--results``."""
+
+import codecs
+import csv
+import io
+import json
+import re
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from fencepost.base.errors import NotFound
+from fencepost.cli.bulk.fields import likeliest
+from fencepost.cli.bulk.formats import records
+from fencepost.cli.bulk.layout import RESULT_COLUMNS, Layout
+from fencepost.cli.bulk.results import CELL_CHARACTERS_MAX, Results
+from fencepost.cli.bulk.summary import Ending, Fate, Status
+
+from .bulk_helpers import PAYOUTS, bulk, counts, write
+from .nodes import Cluster
+from .running import run, start
+
+
+@pytest.fixture(scope="module")
+def running_payouts(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("payouts"), definitions=PAYOUTS) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def payouts(running_payouts):
+    running_payouts.begin_test()
+    return running_payouts
+
+
+def rows_of(path, **dialect):
+    with path.open(newline="", encoding="utf-8") as file:
+        return list(csv.reader(file, **dialect))
+
+
+@pytest.mark.parametrize(
+    ("mark", "encoding", "separator", "ending"),
+    [
+        (b"", "utf-8", ",", "\n"),
+        (b"", "utf-8", ", ", "\n"),
+        (codecs.BOM_UTF8, "utf-8", ";", "\r\n"),
+        (codecs.BOM_UTF16_LE, "utf-16-le", "\t", "\r\n"),
+        (codecs.BOM_UTF16_BE, "utf-16-be", "|", "\r"),
+        (codecs.BOM_UTF32_LE, "utf-32-le", ",", "\n"),
+        (b"", "cp1252", ";", "\r\n"),
+    ],
+)
+def test_results_are_written_as_the_input_is_and_can_be_submitted_again(
+    payouts, tmp_path, mark, encoding, separator, ending
+):
+    prefix, results, again = f"{tmp_path.name}-", tmp_path / "results.csv", tmp_path / "again.csv"
+    lines = [separator.join(each) for each in (("Ref", "Empfänger", "cents"), ("1", '"Zoë"', "5"), ("2", "Bo", "-7"))]
+    (tmp_path / "in.csv").write_bytes(mark + ending.join(lines).encode(encoding))
+    options = ("--map", "id=Ref", "--map", "payee=Empfänger", "--id-prefix", prefix, "--encoding", "cp1252")
+    options = options if mark or encoding == "cp1252" else options[:-2]
+    code, body = bulk(payouts, f"@{tmp_path / 'in.csv'}", *options, "--results", str(results))
+    assert (code, counts(body)) == (8, {"done": 1, "failed": 1})
+    error = payouts.get(f"{prefix}2")["error"]
+    added = (
+        RESULT_COLUMNS,
+        (f"{prefix}1", "succeeded", '"{""payee"":""Zoë""}"', ""),
+        (f"{prefix}2", "failed", "", error),
+    )
+    expected = "".join(separator.join((line, *more)) + ending for line, more in zip(lines, added, strict=True))
+    assert results.read_bytes() == mark + expected.encode(encoding)
+    code, body = bulk(payouts, f"@{results}", *options, "--results", str(again))
+    assert (code, counts(body), body["failed_earlier"]) == (8, {"replayed": 1, "failed": 1}, 1)
+    assert again.read_bytes() == mark + expected.replace('"Zoë"' + separator, "Zoë" + separator).encode(encoding)
+
+
+def test_rows_that_are_refused_keep_their_place_and_stay_refused(payouts, tmp_path):
+    lines = [
+        "sep=;",
+        "Payouts",
+        "id;payee;cents",
+        'r1;"two\nlines";1',
+        "r2;short",
+        "r3;long;3;more",
+        ";nobody;4",
+        "Total;;1",
+    ]
+    results = tmp_path / "results.csv"
+    _, first = bulk(payouts, write(tmp_path / "in.csv", lines), "--results", str(results))
+    found = rows_of(results, delimiter=";")
+    assert found[:3] == [["sep=", ""], ["Payouts"], ["id", "payee", "cents", *RESULT_COLUMNS]]
+    assert [(*row[:3], row[4]) for row in found[3:]] == [
+        ("r1", "two\nlines", "1", "succeeded"),
+        ("r2", "short", "", "refused"),
+        ("r3", "long", "3", "refused"),
+        ("", "nobody", "4", "refused"),
+        ("Total", "", "1", "refused"),
+    ]
+    _, second = bulk(payouts, f"@{results}")
+    assert (counts(first), counts(second)) == ({"done": 1, "refused": 5}, {"replayed": 1, "refused": 5})
+
+
+def test_json_input_gives_json_lines(payouts, tmp_path):
+    rows, results = [{"id": "j1", "payee": "a", "cents": 1}, "{broken"], tmp_path / "results.jsonl"
+    bulk(payouts, write(tmp_path / "in.jsonl", rows), "--results", str(results))
+    first, second = map(json.loads, results.read_text().splitlines())
+    assert first == {
+        "line": 1,
+        "id": "j1",
+        "state": "succeeded",
+        "result": {"payee": "a"},
+        "error": None,
+        "input": rows[0],
+    }
+    assert (second["line"], second["state"], second["input"]) == (2, "refused", "{broken")
+
+
+@pytest.mark.parametrize("kept", [False, True])
+def test_results_are_complete_after_a_resumed_run(payouts, tmp_path, kept):
+    source = write(tmp_path / "in.csv", ["id,payee,cents", f"a{kept},a,1", f"b{kept},b,-1", f"c{kept},c,3"])
+    resume = ("--resume-file", str(tmp_path / "resume"))
+    bulk(payouts, source, *resume, *(("--results", str(tmp_path / "first.csv")) if kept else ()))
+    bulk(payouts, source, "--results", str(tmp_path / "repeated.csv"))
+    if kept:  # The resume file has the results, so it does not matter what the cluster has forgotten.
+        payouts.tap.refused["command.get"] = NotFound("forgotten")
+        payouts.tap.rewrite["status"] = lambda status: status | {"outbox": status["outbox"] | {"forgotten": 3}}
+    _, body = bulk(payouts, source, *resume, "--results", str(tmp_path / "resumed.csv"))
+    assert (body["resumed"], body["submitted"], body["failed_earlier"]) == (3, 0, 1)
+    found = rows_of(tmp_path / "resumed.csv")
+    assert [row[4:6] for row in found[1:]] == [
+        ["succeeded", '{"payee":"a"}'],
+        ["failed", ""],
+        ["succeeded", '{"payee":"c"}'],
+    ]
+    assert found == rows_of(tmp_path / "repeated.csv")
+
+
+def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path):
+    source = write(tmp_path / "in.csv", ["id,note", *(f"i{number},x" for number in range(3000))])
+    cluster.held.add("i2")
+    options = ("--endpoints", cluster.endpoints, "--window=1", "--results", str(tmp_path / "results.csv"))
+    process = start("submit", "bank", "pay", "--bulk", source, *options)
+    cluster.wait_for("i2", "dispatched")
+    process.send_signal(signal.SIGINT)
+    output = process.communicate(timeout=20)[0].decode()
+    cluster.held.clear()
+    assert process.returncode == 130
+    assert re.search(r"^not submitted +2997$", output, re.MULTILINE)
+    assert "interrupted; 2997 later lines were not read" in output
+    found = rows_of(tmp_path / "results.csv")[1:]
+    assert [row[0] for row in found] == [f"i{number}" for number in range(3000)]
+    assert [row[3] for row in found] == ["succeeded", "succeeded", "unknown", *["not submitted"] * 2997]
+
+
+def written(tmp_path, statuses):
+    """The results file for rows that end in reverse order."""
+    layout, text = Layout(), "id;a\n" + "".join(f"{number};=1\n" for number in range(len(statuses)))
+    with ExitStack() as stack:
+        results = Results(tmp_path / "results.csv", layout, stack)
+        found = list(results.watch(records(io.BufferedReader(io.BytesIO(text.encode())), "id", layout=layout)))
+        for (line, _), status in reversed(list(zip(found, statuses, strict=True))):
+            results.add(Ending(line, status.state, Fate.DONE, None, status))
+        results.write(reads_rest=True)
+    return tmp_path / "results.csv"
+
+
+@pytest.mark.parametrize("delimiter", [";", ",", "\t", "|"])
+def test_nothing_that_is_added_can_become_a_formula(tmp_path, delimiter):
+    texts = [
+        f"{before}{sign}SUM(1)"
+        for sign in "=+-@\uff1d"
+        for before in ("", " ", "\t", "\r\n", '"', "a,", 'a,"', "a;", "a|", "a\t", "a\n")
+    ]
+    found = rows_of(written(tmp_path, [Status(text, text, text) for text in texts]), delimiter=delimiter)
+    assert len(found) == 1 + len(texts)
+    formulas = {cell for row in found for cell in row if cell.startswith(tuple("=+-@\uff1d\t\r"))}
+    assert formulas == ({"=1"} if delimiter == ";" else set())  # The input's own cells are left as they are.
+
+
+def test_rows_are_sorted_and_a_long_result_is_cut(tmp_path):
+    found = rows_of(
+        written(tmp_path, [Status("succeeded", "-5"), *[Status("succeeded", "7" * 40_000)] * 20]), delimiter=";"
+    )
+    assert [row[0] for row in found[1:]] == list(map(str, range(21)))
+    assert (found[1][4], found[2][4]) == ("-5", "7" * CELL_CHARACTERS_MAX + "...")
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [("in.csv", "the input"), ("resume", "the resume file"), ("no/such", "No such"), (".", "directory")],
+)
+def test_a_results_file_that_cannot_be_used_is_refused_before_anything_is_sent(payouts, tmp_path, name, why):
+    source = write(tmp_path / "in.csv", ["id,payee,cents", "never,a,1"])
+    files = ("--resume-file", str(tmp_path / "resume"), "--results", str(tmp_path / name))
+    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, *files)
+    assert (result.exit_code, payouts.ids()) == (2, [])
+    assert why in result.stderr
+    assert (tmp_path / "in.csv").read_text() == "id,payee,cents\nnever,a,1\n"
+
+
+def test_results_that_cannot_be_written_are_an_error_after_the_summary(payouts, tmp_path):
+    source = write(tmp_path / "in.csv", ["id,payee,cents", "full,a,1"])
+    result = run(
+        "submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, "--results", "/dev/full"
+    )
+    assert result.exit_code != 0
+    assert re.search(r"^done +1$", result.stdout, re.MULTILINE)
+    assert "was not written: No space left" in result.stderr
+
+
+@pytest.mark.parametrize("flags", [(), ("--dry-run",)])
+def test_the_error_for_a_missing_field_suggests_options_that_work(payouts, tmp_path, flags):
+    source = write(tmp_path / "in.csv", ["id,Payee Name,Date,Amount in Cents", f"m{len(flags)},a,2027-01-04,1"])
+    options = ("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, *flags)
+    assert "try --map 'cents=Amount in Cents' --map 'payee=Payee Name'" in run(*options).stderr
+    assert run(*options, "--map", "cents=Amount in Cents", "--map", "payee=Payee Name").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "column"), [("payee_name", "Payee Name"), ("iban", "IBAN No."), ("amount", "Ammount"), ("currency", "")]
+)
+def test_the_likeliest_column(name, column):
+    assert likeliest(name, ["Name", "Payee Name", "IBAN No.", "Ammount", "Date"]) == column
+
+
+@pytest.mark.parametrize("lane", ["Who", "payee"])
+def test_options_name_a_mapped_column_by_either_name(payouts, tmp_path, lane):
+    source = write(tmp_path / "in.csv", ["Ref,Who,cents", "mapped,ada,1"])
+    code, _ = bulk(payouts, source, "--id-field", "Ref", "--map", "id=Ref", "--map", "payee=Who", "--lane-field", lane)
+    found = payouts.get("mapped")
+    assert (code, found["lane"], found["payload"]) == (0, "ada", '{"cents":"1","id":"mapped","payee":"ada"}')
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        (("--map", "payee=who"), "did you mean 'Who'"),
+        (("--map", "cents=Who"), "two fields the name 'cents'"),
+        (("--map", "payee"), "not FIELD=COLUMN"),
+        (("--map", "payee=Who", "--map", "payee=cents"), "two columns"),
+        (("--encoding", "base64"), "not a known encoding"),
+    ],
+)
+def test_a_wrong_option_uses_up_no_id(payouts, tmp_path, options, why):
+    source = write(tmp_path / "in.csv", ["id,Who,cents", "unused,ada,1"])
+    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, *options)
+    assert (result.exit_code, payouts.ids()) == (2, [])
+    assert why in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("cell", "is_ambiguous"),
+    [
+        *((each, True) for each in ("04/01/2027", "4.1.27", "12-11-2027 08:30", "4. 1. 2027", "1/2/2027 9:00 AM")),
+        *((each, False) for each in ("2027-01-04", "13/01/2027", "04/04/2027", "1.2.3", "10.1.10.1", "4 Jan 2027")),
+    ],
+)
+def test_a_date_that_can_be_read_in_two_ways_gets_a_warning(payouts, tmp_path, cell, is_ambiguous):
+    source = write(tmp_path / "in.csv", ["id;payee;cents;Due", f"date;a;1;{cell}"])
+    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, "--dry-run")
+    assert result.exit_code == 0
+    assert ('line 2: "Due" is' in result.stderr, "can be swapped: 'Due'" in result.stdout) == (is_ambiguous,) * 2
