@@ -30,7 +30,7 @@ class Forecaster:
             "CREATE TABLE lines (own_id TEXT PRIMARY KEY, digest BLOB, id TEXT, replaces TEXT) WITHOUT ROWID", stack
         )
         """The first line with each id. The cluster may not have its command yet, and never does in a dry run."""
-        self._may_submit = True
+        self.may_submit = True
 
     async def rows(self, batches: AsyncIterator[list[Row | Refusal]]) -> AsyncIterator[Row | Refusal]:
         async for batch in batches:
@@ -75,7 +75,7 @@ class Forecaster:
                     next_step=f"once every member runs {version} or later:  fencepost cluster upgrade",
                 ) from error
             found += reply.forecasts
-            self._may_submit = reply.may_submit
+            self.may_submit = reply.may_submit
         return found
 
     def _with(self, row: Row, forecast: Forecast) -> Row | Refusal:
@@ -110,6 +110,10 @@ class Rehearsal(Forecaster):
         self.unchecked: dict[str, None] = {}
         """What could not be checked, and why."""
 
+    @property
+    def knows_ids(self) -> bool:
+        return not self._no_ids
+
     async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
         rows = await super()._foreseen(rows)
         new = [row for row in rows if isinstance(row, Row) and row.forecast and not row.forecast.state]
@@ -119,8 +123,6 @@ class Rehearsal(Forecaster):
         found = {
             row.line: self._target.misfit(row.command) or unknown or why for row, why in zip(new, misfits, strict=True)
         }
-        if not self._may_submit:
-            self.unchecked["the right to submit is missing: a real run needs other credentials"] = None
         return [
             _refusal(row, CommandInvalid(why)) if isinstance(row, Row) and (why := found.get(row.line)) else row
             for row in rows
@@ -136,7 +138,7 @@ class Rehearsal(Forecaster):
                 self._no_ids = _reason(error)
                 self._no_values = self._no_values or self._no_ids
         if commands:
-            self.unchecked[f"the ids were not compared with the cluster's: {self._no_ids}"] = None
+            self.unchecked[f"whether the cluster has the ids already: {self._no_ids}"] = None
         return [Forecast(command.operation_id) for command in commands]
 
     async def _misfits(self, commands: list[Command]) -> list[str]:
@@ -150,7 +152,7 @@ class Rehearsal(Forecaster):
             except FencepostError as error:
                 why = self._no_values = _reason(error)
         if why:
-            self.unchecked[f"the payloads are not compared with the effect in full: {why}"] = None
+            self.unchecked[f"whether all values fit the effect: {why}"] = None
         return misfits
 
 

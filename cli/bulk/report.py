@@ -37,13 +37,15 @@ class Report:
             if self._problems <= PROBLEMS_SHOWN:
                 self._render.warning(f"line {line}{' ' if operation_id else ''}{operation_id}: {text}")
 
-    def show_check(self, unchecked: list[str]) -> None:
+    def show_check(self, unchecked: list[str], *, knows_ids: bool) -> None:
         """The summary of a dry run. Its valid lines include those that would be ``replayed``."""
         summary, found = self._summary, self._summary.as_dict()
         repeated, replayed, in_doubt = summary.repeated, summary.known.total(), summary.known[CommandState.IN_DOUBT]
         valid = summary.fates[Fate.DONE] - repeated
         counts = {"lines": found["lines"], "valid": valid, "repeated": repeated, "refused": found["refused"]}
         counts |= {"conflicts": found["conflicts"], "new": valid - replayed, "replayed": replayed}
+        if not knows_ids:
+            counts |= {"new": None, "replayed": None}
         others = ("replaced", "failed_earlier", "formatted_numbers", "ambiguous_dates", "stopped", "interrupted")
         body = (
             counts

@@ -35,9 +35,9 @@ _UNSENT = Status(
 _MISSHAPEN = "the row had too few fields"
 _STORED_AT_ONCE = 1 << 18
 _SIGNS = "-=+@\uff0d\uff1d\uff0b\uff20"
-_PLAIN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_ .:/~-]*|-?[0-9]+(?:\.[0-9]+)?|")
+_is_plain = re.compile(r"\w[\w .:/~-]{0,999}|-\d{1,99}(?:\.\d{1,99})?", re.ASCII).fullmatch
 _FORMULA = re.compile(rf"""[\s"']*[{_SIGNS}]""")
-_INNER_FORMULA = re.compile(rf'([,;|])(?="*[{_SIGNS}])')
+_INNER_FORMULA = re.compile(rf'[,;|](?="*[{_SIGNS}])')
 _CONTROL = re.compile(r"[\x00-\x1f\x7f\x85\u2028\u2029\ud800-\udfff]")
 _NEEDS_QUOTES = re.compile(r'[,;|\t"\r\n]|^ ')
 
@@ -182,10 +182,7 @@ class _CsvShape:
         return self.line(self._table.header if self._earlier_results else self._table.head[-1], *RESULT_COLUMNS)
 
     def line(self, row: str | list[str], *outcome: str) -> str:
-        added = [
-            each if _PLAIN.fullmatch(each) and len(each) < CELL_CHARACTERS_MAX else self._inert(each)
-            for each in outcome
-        ]
+        added = [each and (each if _is_plain(each) else self._inert(each)) for each in outcome]
         if row and isinstance(row, str):
             return self._separator.join((row.rstrip("\r\n"), *added)) + self._ending
         # The outcome belongs in its columns. A row of the wrong length gets fields beyond them, so that it is still
@@ -202,7 +199,10 @@ class _CsvShape:
             text = text.encode(self._encoding, "backslashreplace").decode(self._encoding)
         if len(text) > CELL_CHARACTERS_MAX:
             text = text[:CELL_CHARACTERS_MAX] + "..."
-        text = _INNER_FORMULA.sub(r"\1 ", _CONTROL.sub(" ", text))
+        if not text.isprintable():
+            text = _CONTROL.sub(" ", text)
+        if _INNER_FORMULA.search(text):
+            text = _INNER_FORMULA.sub(r"\g<0> ", text)
         return _quoted(f"'{text}" if _FORMULA.match(text) else text)
 
 

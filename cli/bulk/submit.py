@@ -151,7 +151,9 @@ class _Bulk:
                         if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
                             break
             finally:
-                self._report.show_check(list(rehearsal.unchecked))
+                if not rehearsal.may_submit:
+                    self._warn(f"these credentials may not submit to {self._resource!r}, so a real run needs others")
+                self._report.show_check(list(rehearsal.unchecked), knows_ids=rehearsal.knows_ids)
 
     def _foreseen(self, row: Row) -> Ending:
         forecast, summary = row.forecast, self.summary

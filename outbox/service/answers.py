@@ -27,7 +27,7 @@ from ..state.listing import records_at
 from ..state.machine import Expired, OutboxMachine, SubmitResult
 from ..state.record import AT_REST, TERMINAL, CommandRecord
 from ..state.replacement import NotReplaced, Replaced
-from ..state.revival import may_be_revived
+from ..state.revival import may_be_revived, replaced_by
 from ..state.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from .admission import Admission
 
@@ -200,7 +200,7 @@ class ClientAnswers(LoopObserver):
             command = replace(command, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
         if reused:
             status = int(AnswerStatus.REFUSED)
-            detail = f"operation id {command.operation_id!r} belongs to another command, at index {command.index}"
+            detail = reused_error(command).message
             self.queue(connection, _answer_about(request_id, command, False, status, "OPERATION_ID_REUSED", detail))
         elif wait < _UNTIL_DONE or command.state in TERMINAL:
             self._answers[connection].append(_done_answer(request_id, command, replayed))
@@ -252,6 +252,12 @@ def expired_error(operation_id: str) -> OperationIdExpired:
         f"operation id {operation_id!r} is older than the retention; it may already have been executed",
         next_step="check the resource; if it was not executed, submit it under a new id",
     )
+
+
+def reused_error(known: CommandRecord) -> OperationIdReused:
+    message = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"
+    successor = replaced_by(known)
+    return OperationIdReused(f"{message}, which was replaced by {successor!r}" if successor else message)
 
 
 def not_replaced_error(operation_id: str, why: str) -> OperationIdReused:

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
-from ...base.errors import Busy, CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
+from ...base.errors import Busy, CommandInvalid, FencepostError, NotLeader, StorageError
 from ...base.levels import METADATA_LEVEL, REPLACEMENT_LEVEL
 from ...base.metadata import without_trace
 from ...raft.core.entry import EntryKind
@@ -40,7 +40,7 @@ from ..state.revival import may_be_revived
 from ..state.tables import ID_PARTS
 from ..status import Cause
 from .admission import Admission, Demand
-from .answers import ClientAnswers, Key, expired_error
+from .answers import ClientAnswers, Key, expired_error, reused_error
 
 LANE_READS_MAX = 256
 """For this many commands with a lane, a frame reads the archive at once instead of leaving that to a later turn.
@@ -325,11 +325,7 @@ class ClientService(ClientAnswers):
                 except LevelTooLow as error:
                     return error
             return expired_error(command.operation_id) if is_expired(self._machine, command.operation_id) else None
-        if known.is_command(command):
-            return None
-        return OperationIdReused(
-            f"operation id {command.operation_id!r} belongs to another command, at index {known.index}"
-        )
+        return None if known.is_command(command) else reused_error(known)
 
     def is_archived(self, operation_id: str) -> bool:
         """Whether :meth:`refusal` has to read the disk."""

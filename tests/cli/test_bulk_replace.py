@@ -64,6 +64,8 @@ def test_a_corrected_row_is_paid_once_however_often_either_file_is_run(payouts, 
     assert picked(payouts.get("b"), "state", "replaced_by", "redrivable") == ("failed", "b~r1", False)
     result = run("command", "redrive", "b", "--endpoints", payouts.endpoints)
     assert (result.exit_code, "it was replaced by 'b~r1'" in result.stderr) == (6, True)
+    _, body = bulk(payouts, file_of(payouts, "b,x,2"), "--lane-field", "payee")
+    assert body["problems"][0]["message"].endswith("which was replaced by 'b~r1'")
     code, body = bulk(payouts, file_of(payouts, "b,x,22"), *options)
     assert (code, "it has succeeded" in body["problems"][0]["message"]) == (6, True)
 
@@ -191,6 +193,8 @@ def test_a_dry_run_says_what_it_could_not_check(payouts):
     assert bulk(payouts, source, *REPLACE)[1]["stopped"] == "at line 2: LEVEL_TOO_LOW"
     payouts.stop("n1")
     for (code, body), why in ((old, "older than 0.8.0"), (dry(payouts, source, "--timeout", "200ms"), "")):
-        assert (code, *picked(body, "valid", "conflicts")) == (6, 1, 1)
-        assert [each.split()[1] for each in body["unchecked"]] == ["ids", "payloads"]
+        assert (code, *picked(body, "valid", "conflicts", "new", "replayed")) == (6, 1, 1, None, None)
+        assert [each.partition(":")[0] for each in body["unchecked"]] == [
+            *("whether the cluster has the ids already", "whether all values fit the effect"),
+        ]
         assert why in json.dumps(body["unchecked"])
