@@ -13,6 +13,7 @@ from collections.abc import Mapping
 
 from ...base.values import InvalidValue, encode, parse
 from ...outbox.resource import AttemptOutcome, AttemptStatus
+from ...outbox.state.revival import KEY_REUSED
 from ..common.http.client import charset_of, retry_after_ns
 from ..common.http.request import Reply
 from ..common.http.secrets import Secrets
@@ -29,8 +30,6 @@ In order: a request with the same key is still being processed; the request was 
 refused permanently; it was applied earlier.
 """
 
-KEY_REUSED = "its key was used for another request"
-"""Marks a command that must not be sent under a new id, because that other request may have succeeded."""
 _REUSE = r"re-?us|used|already|another|differ|match|conflict|duplicate|same|exist|taken|unique"
 _KEY = r"(?<![a-z])key(?![a-z])|request.?id"
 _REUSED_KEY = re.compile(

@@ -10,12 +10,12 @@ from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable,
 from ...base.token import FencingToken
 from ...base.values import json_or_text
 from ...outbox.resource import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
+from ...outbox.state.revival import KEY_REUSED
 from ..common.errors import unavailable
 from ..common.http.client import HttpClient
 from ..common.http.request import NoAnswer, NotSent, Reply
 from ..common.http.secrets import origin
 from ..common.outcomes import doubt, failed, unknown
-from .answer import KEY_REUSED
 
 PROXY_HEADER = "X-Fencepost-Proxy"
 """Marks the proxy's own responses, as opposed to the API's."""

@@ -181,7 +181,7 @@ def test_a_dry_run_warns_of_a_command_in_doubt(cluster, tmp_path):
 
 
 def test_a_dry_run_takes_payloads_that_need_several_requests(payouts):
-    source = write(payouts.folder / "in", [{"id": f"big{n}", "payee": "x" * 900_000, "cents": 1} for n in range(12)])
+    source = write(payouts.folder / "in", [{"id": f"big{n}", "payee": "x", "cents": 1, "scan": "x" * 900_000} for n in range(12)])
     code, body = dry(payouts, source)
     assert (code, *picked(body, "new", "unchecked")) == (0, 12, [])
 
