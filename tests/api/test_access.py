@@ -108,6 +108,18 @@ def test_submitter_may_try_payloads_only_on_its_own_resources(world):
     assert bind("read", count=1001).code == "COMMAND_INVALID"
 
 
+def test_commands_are_checked_for_those_who_may_read_or_submit_them(world):
+    def check(role, count=1):
+        candidates = [["a", "", b"{}"]] * count
+        caller = Caller(world, world.leader(), role)
+        return caller.call("command.check", resource="ledger", effect="credit", candidates=candidates, may_submit=True)
+
+    assert (check("submit:led*")["may_submit"], check("read")["may_submit"]) == (True, False)
+    assert check("submit:led*")["forecasts"] == [{"id": "a"}]
+    assert check("submit:mail").code == "PERMISSION_DENIED"
+    assert (len(check("read", 64)["forecasts"]), check("read", 65).code) == (64, "COMMAND_INVALID")
+
+
 def test_a_node_tries_only_so_many_sets_of_payloads_at_once(world):
     caller, connection = Caller(world, world.leader(), "submit"), FakeConnection()
     parameters = {"resource": "ledger", "effect": "credit", "candidates": []}

@@ -181,9 +181,11 @@ def test_a_dry_run_warns_of_a_command_in_doubt(cluster, tmp_path):
 
 
 def test_a_dry_run_takes_payloads_that_need_several_requests(payouts):
-    source = write(payouts.folder / "in", [{"id": f"big{n}", "payee": "x", "cents": 1, "scan": "x" * 900_000} for n in range(12)])
+    rows = [{"id": f"big{number}", "payee": "x", "cents": 1, "scan": "x" * 900_000} for number in range(12)]
+    source = write(payouts.folder / "in", rows)
     code, body = dry(payouts, source)
     assert (code, *picked(body, "new", "unchecked")) == (0, 12, [])
+    assert max(len(each["candidates"]) for each in payouts.tap.sent("command.check", "resource.bind")) == 2
 
 
 def test_a_dry_run_says_what_it_could_not_check(payouts):
