@@ -3,12 +3,15 @@
 import json
 import sqlite3
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
 from fencepost import Client, Command, Wait
 from fencepost.base.errors import NotFound, OperationIdReused
+from fencepost.base.values import rounded
 from fencepost.cli.bulk.replays import Replacement, Sender
+from fencepost.outbox.state.codec import decode
 from fencepost.outbox.state.replacement import REPLACEMENTS_MAX
 from fencepost.raft.core.level import LevelTooLow
 
@@ -71,10 +74,26 @@ def test_a_corrected_row_is_paid_once_however_often_either_file_is_run(payouts, 
 
 
 def test_a_row_that_keeps_failing_uses_up_an_id_only_when_it_changes(payouts):
-    for rows in (["a,x,-1"], ["a,x,-1"], ["a,x,-1"], ["a,x,-2"], ["a,x,-2"], ["a,x,3", "a,x,3", "a,x,4"]):
+    for rows in (["a,x,-1"], ["a,x,-1"], ["a,x,-1"], ["a,x,-2"], ["a,x,-2"], ["a,x,-1"], ["a,x,3", "a,x,3", "a,x,4"]):
         _, body = bulk(payouts, file_of(payouts, *rows), *REPLACE)
     assert counts(body) == {"done": 1, "replayed": 1, "refused": 1}
     assert (payouts.ids(), paid(payouts)) == (["a", "a~r1", "a~r2", "a~r3"], [("a~r3", 3)])
+
+
+def test_a_resume_file_does_not_report_a_failure_that_another_run_has_replaced(payouts):
+    source, resume = file_of(payouts, "a,x,-1"), ("--resume-file", str(payouts.folder / "resume"))
+    bulk(payouts, source, *resume)
+    bulk(payouts, source, *REPLACE)
+    assert [each["id"] for each in bulk(payouts, source, *REPLACE, *resume)[1]["problems"]] == ["a~r1"]
+
+
+def test_an_outdated_file_does_not_undo_a_correction_that_has_failed(payouts):
+    for row in ("a,x,-1", "a,x,-2", "a,x,-1"):
+        bulk(payouts, file_of(payouts, row), *REPLACE)
+    assert payouts.ids() == ["a", "a~r1"]
+    # The rule needs the incarnation to notice a restore, and no client can be trusted with it.
+    entry = payouts.nodes["n1"].loop.raft.log.slice(index := payouts.get("a~r1")["index"], index)[0]
+    assert decode(entry.data).incarnation == 1
 
 
 def test_the_number_of_replacements_is_limited(payouts):
@@ -171,6 +190,17 @@ def test_a_dry_run_knows_the_ids_that_the_cluster_has(payouts):
     result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints)
     assert "line 3 b: failed earlier: COMMAND_FAILED" in result.stderr
     assert "were not executed again" in result.stdout
+
+
+def test_both_runs_agree_on_a_payload_that_was_stored_rounded_and_on_one_that_is_too_large(tmp_path):
+    with Cluster(tmp_path, definitions=PAYOUTS) as cluster:
+        raft = cluster.nodes["n1"].loop.raft
+        raft.options = replace(raft.options, entry_bytes_max=1 << 16)
+        exact = '{"cents":1,"id":"a","payee":"x","rate":0.12345678901234567890123}'
+        cluster.client.submit(Command("a", "ledger", "credit", "", rounded(exact.encode())))
+        source = write(tmp_path / "in", [exact, {"id": "b", "payee": "x", "cents": 1, "scan": "x" * 70_000}])
+        for code, body in (dry(cluster, source), bulk(cluster, source)):
+            assert (code, body["replayed"], [each["code"] for each in body["problems"]]) == (2, 1, ["TOO_LARGE"])
 
 
 def test_a_dry_run_warns_of_a_command_in_doubt(cluster, tmp_path):

@@ -152,9 +152,9 @@ def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path
     assert [row[3] for row in found] == ["succeeded", "succeeded", "unknown", *["not submitted"] * 2997]
 
 
-def written(tmp_path, statuses):
+def written(tmp_path, statuses, encoding=""):
     """The results file for rows that end in reverse order."""
-    layout, text = Layout(), "id;a\n" + "".join(f"{number};=1\n" for number in range(len(statuses)))
+    layout, text = Layout(encoding), "id;a\n" + "".join(f"{number};=1\n" for number in range(len(statuses)))
     with ExitStack() as stack:
         results = Results(tmp_path / "results.csv", layout, stack)
         found = list(results.watch(records(io.BufferedReader(io.BytesIO(text.encode())), "id", layout=layout)))
@@ -175,6 +175,11 @@ def test_nothing_that_is_added_can_become_a_formula(tmp_path, delimiter):
     assert len(found) == 1 + len(texts)
     formulas = {cell for row in found for cell in row if cell.startswith(tuple("=+-@\uff1d\t\r"))}
     assert formulas == ({"=1"} if delimiter == ";" else set())  # The input's own cells are left as they are.
+
+
+def test_a_character_that_the_encoding_lacks_is_escaped(tmp_path):
+    found = written(tmp_path, [Status("failed", "", "Zoë, Łódź")], "cp1252").read_text("cp1252")
+    assert found.endswith(';"Zoë, \\u0141ód\\u017a"\n')
 
 
 def test_rows_are_sorted_and_a_long_result_is_cut(tmp_path):

@@ -102,8 +102,8 @@ def test_a_plain_number_or_other_text_is_not(cell):
     assert not is_formatted_number(cell)
 
 
-ERRORS = "#DIV/0!|#N/A|#VALUE!|#REF!|#NAME?|#NUM!|#NULL!|#SPILL!|####|Err:502|NaN| #N/A |#WERT!|#NV|#NOM\u00a0?|#¡DIV/0!"
-ERRORS += "|#¿NOMBRE?|#N/D|#DEEL/0!|#ДЕЛ/0!|#Н/Д|Fehler:502|エラー:502"  # noqa: RUF001 - Cyrillic on purpose
+ERRORS = "#DIV/0!|#N/A|#VALUE!|#REF!|#NAME?|#NUM!|#NULL!|#SPILL!|####|Err:502| #N/A |#WERT!|#NV|#NOM\u00a0?|#¡DIV/0!"
+ERRORS += "|#¿NOMBRE?|#N/D|#DEEL/0!|#ДЕЛ/0!|#Н/Д|Fehler:502|エラー:502|NaN"  # noqa: RUF001 - Cyrillic on purpose
 
 
 def test_error_values_are_told_from_other_text():
