@@ -119,12 +119,14 @@ def _by_line(
                         break
                 is_padded = line.count(f"{delimiter} ") == line.count(delimiter) > 0
                 layout.table = Table(head, header, delimiter, is_padded)
-                rows = _csv_rows(layout.table, lines, names, layout.rows)
+                left_out = {names[at] for at in layout.table.result_positions} - {id_field, *other_fields}
+                rows = _csv_rows(layout.table, lines, names, left_out, layout)
                 rows = rows if allow_sums else without_sums(rows, id_field)
                 return ((number, row if isinstance(row, CommandInvalid) else CsvRecord(row)) for number, row in rows)
     if first := next(filter(str.strip, head), "").strip():
         raise CommandInvalid(
-            f"the input is not JSON, nor CSV with a column {id_field!r} (see --id-field); it starts with {first[:80]!r}"
+            f"the input is not JSON, nor CSV with a column {id_field!r} (name yours with --id-field); "
+            f"it starts with {first[:80]!r}"
         )
     return _json_lines(chain(head, lines))
 
@@ -202,20 +204,20 @@ def _elements(chunks: Iterator[str]) -> Iterator[str]:
 
 
 def _csv_rows(
-    table: Table, lines: Iterable[str], names: list[str], copies: dict[int, str | list[str]] | None
+    table: Table, lines: Iterable[str], names: list[str], left_out: set[str], layout: Layout
 ) -> Iterator[CsvRow]:
     """Convert each CSV row to an object of strings. Guessing types would turn the postcode 01234 into a number.
 
-    ``names`` has the columns as the objects spell them. ``copies`` is ``Layout.rows``.
+    ``names`` has the columns as the objects spell them.
     """
     head, header, delimiter, is_padded = table
-    left_out = {names[at] for at in table.result_positions}
+    is_results_file = bool(table.result_positions)
     if twice := next((name for name in names if name and names.count(name) > 1), ""):
         raise CommandInvalid(f"the CSV header has the column {shown(twice)} twice")
     for number, line in enumerate(head[:-1], 1):
         if line.strip(f"{delimiter} \r\n") and not line.startswith("sep="):
             yield number, CommandInvalid("the line is above the CSV header")
-    size = 0
+    size = gap = 0
     written: list[str] = []
 
     def bounded() -> Iterator[str]:
@@ -233,9 +235,12 @@ def _csv_rows(
             number, size, text = len(head) + reader.line_num, 0, "".join(written)
             written.clear()
             if not any(stripped := [cell.strip("\ufeff \t") for cell in cells]) or stripped == header:
+                gap += 1
                 continue
-            if copies is not None:
-                copies[number] = text if len(cells) == len(names) and not left_out else cells
+            if layout.rows is not None:
+                if gap:
+                    layout.gaps[number], gap = gap, 0
+                layout.rows[number] = text if len(cells) == len(names) and not is_results_file else cells
             if len(cells) != len(names):
                 yield number, CommandInvalid(f"the CSV row has {len(cells)} fields and the header {len(names)}")
             elif any(cell and not name for name, cell in zip(names, cells, strict=True)):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import codecs
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ...base.values import text_encoding
@@ -32,8 +32,9 @@ class Table(NamedTuple):
 
     @property
     def result_positions(self) -> set[int]:
-        """Where the columns of a results file are. Empty if the file is not one."""
-        return {self.header.index(name) for name in RESULT_COLUMNS} if {*RESULT_COLUMNS} <= {*self.header} else set()
+        """Where the columns of a results file are. One such name alone is taken for a column of the user's own."""
+        found = {at for at, name in enumerate(self.header) if name in RESULT_COLUMNS}
+        return found if len(found) > 1 else set()
 
 
 @dataclass(slots=True)
@@ -47,6 +48,8 @@ class Layout:
     table: Table | None = None
     rows: dict[int, str | list[str]] | None = None
     """If the rows are wanted, each CSV row by its line: as it is written, or as cells if it cannot be copied so."""
+    gaps: dict[int, int] = field(default_factory=dict)
+    """For those of the ``rows`` that follow empty rows, the number of these."""
 
     def codec_for(self, head: bytes) -> str:
         """The codec that reads a file with these first bytes."""

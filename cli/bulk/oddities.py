@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 
 from ...base.values import shown
 from ..spaces import outer_space_warning
 from .fields import FieldCheck, Fields
+from .layout import Layout
 from .numbers import is_error_value, is_formatted_number
 from .rows import Refusal, Row
 from .summary import Summary
@@ -18,7 +20,7 @@ _DATE = re.compile(r"\s*(0?[1-9]|1[0-2])([/.-]) ?(0?[1-9]|1[0-2])\2 ?(?:19|20)?\
 
 
 async def with_warnings(
-    rows: AsyncIterator[Row | Refusal], check: FieldCheck, warn: Callable[[str], None], summary: Summary
+    rows: AsyncIterator[Row | Refusal], check: FieldCheck, warn: Callable[[str], None], summary: Summary, layout: Layout
 ) -> AsyncIterator[Row | Refusal]:
     """Pass the rows on. The CSV columns that have odd numbers or dates are noted in ``summary``."""
     empty, oddities = True, _Oddities(check.fields, warn, summary)
@@ -26,6 +28,8 @@ async def with_warnings(
         empty = False
         if isinstance(row, Row):
             oddities.look_at(row)
+            if not layout.encoding.startswith("utf") and not row.command.payload.isascii():
+                oddities.look_at_encoding(row, layout.encoding)
         yield row
     check.end()
     if empty:
@@ -51,6 +55,13 @@ class _Oddities:
                 self._tell(row, "space", what, f"{text}; it is sent as it is, like any later {what} of this kind")
         for column, cell in (row.cells or {}).items():
             self._look_at_cell(row, column, cell)
+
+    def look_at_encoding(self, row: Row, encoding: str) -> None:
+        """Text in another encoding is hardly ever valid UTF-8 too."""
+        with suppress(UnicodeError):
+            row.command.payload.decode().encode(encoding).decode()
+            text = f"the line looks like UTF-8, and --encoding {encoding} garbles its letters; leave that option out"
+            self._tell(row, "encoding", "", text)
 
     def _look_at_cell(self, row: Row, column: str, cell: str) -> None:
         is_name, noted = column in self._names, self._summary.formatted_numbers

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 from ...outbox.state.command_state import CommandState
@@ -9,15 +10,18 @@ from ..output import Renderer
 from .summary import Ending, Fate, Summary
 
 PROBLEMS_SHOWN = 20
+_REPEATS_SHOWN = 5
 
 _ALWAYS_SHOWN = ("lines", "submitted", *(fate.value for fate in Fate), "conflicts", "resumed")
-_TO_REPLACE = "to run corrected rows in place of their failed commands, pass --replace failed"
+_TO_REPLACE = "if a row's command has failed, correct the row and pass --replace failed"
 
 
 class Report:
-    def __init__(self, render: Renderer, summary: Summary, *, replaces: bool) -> None:
-        self._render, self._summary, self._replaces = render, summary, replaces
-        self._problems = 0
+    def __init__(self, render: Renderer, summary: Summary, cancel: str, *, replaces: bool) -> None:
+        """``cancel`` is the shell command that cancels what the run has submitted."""
+        self._render, self._summary, self._cancel, self._replaces = render, summary, cancel, replaces
+        self._shown: Counter[str] = Counter()
+        self._not_shown = 0
         self._outages: set[str] = set()
 
     def problem(self, ending: Ending) -> None:
@@ -32,10 +36,13 @@ class Report:
         self.warn(ending.line, ending.operation_id, f"{fate}: {error.code}: {error.message}")
 
     def warn(self, line: int, operation_id: str, text: str) -> None:
-        if not self._render.machine:
-            self._problems += 1
-            if self._problems <= PROBLEMS_SHOWN:
-                self._render.warning(f"line {line}{' ' if operation_id else ''}{operation_id}: {text}")
+        if self._render.machine:
+            return
+        if self._shown.total() >= PROBLEMS_SHOWN or self._shown[text] >= _REPEATS_SHOWN:
+            self._not_shown += 1
+        else:
+            self._shown[text] += 1
+            self._render.warning(f"line {line}{' ' if operation_id else ''}{operation_id}: {text}")
 
     def show_check(self, unchecked: list[str], *, knows_ids: bool) -> None:
         """The summary of a dry run. Its valid lines include those that would be ``replayed``."""
@@ -52,7 +59,7 @@ class Report:
             | {key: found[key] for key in (*others, "unread", "problems")}
             | {"in_doubt": in_doubt, "unchecked": unchecked}
         )
-        footer = self._remarks("would not be")
+        footer = self._remarks("would only be replayed")
         if in_doubt:
             footer.append(
                 f"in doubt: {in_doubt} of the replayed commands; a real run stops there until they are resolved"
@@ -64,12 +71,14 @@ class Report:
 
     def show_summary(self) -> None:
         summary = self._summary
-        footer = self._remarks("were not")
+        footer = self._remarks("were only replayed")
         if summary.scheduled:
             footer.append(f"scheduled for later, and not run yet: {summary.scheduled} of the replayed commands")
         if summary.reroutes:
             times = "once" if summary.reroutes == 1 else f"{summary.reroutes} times"
             footer.append(f"the leader changed {times}; the longest pause was {summary.longest_reroute_s:.1f} s")
+        if summary.fates[Fate.UNKNOWN] and (summary.interrupted or summary.stopped):
+            footer.append(f"commands that were committed still run; if the file is wrong:  {self._cancel}")
         if summary.fates[Fate.UNKNOWN] or summary.fates[Fate.NOT_SUBMITTED] or summary.interrupted:
             footer.append("run the same command again: operation ids make it safe")
         footer += self._next_step()
@@ -78,8 +87,8 @@ class Report:
         self._render.show("BulkSummary", summary.as_dict(), self._columns(_ALWAYS_SHOWN), footer=footer)
 
     def _warn_of_more(self) -> None:
-        if self._problems > PROBLEMS_SHOWN:
-            self._render.warning(f"{self._problems - PROBLEMS_SHOWN} more; -o json or --results lists them")
+        if self._not_shown:
+            self._render.warning(f"{self._not_shown} more; -o json or --results lists them")
 
     def _columns(self, counts: Iterable[str]) -> list[str]:
         keys = [*counts]
@@ -87,14 +96,14 @@ class Report:
             keys += [key for key in ("replaced", "failed_earlier") if getattr(self._summary, key)]
         return [key.replace("_", " ") for key in keys]
 
-    def _remarks(self, were_not: str) -> list[str]:
+    def _remarks(self, replayed: str) -> list[str]:
         summary, remarks = self._summary, []
         if names := ", ".join(map(repr, summary.formatted_numbers)):
             remarks.append(f"fields that look like a spreadsheet's errors or formatted numbers, and stay text: {names}")
         if names := ", ".join(map(repr, summary.ambiguous_dates)):
             remarks.append(f"fields with dates whose day and month can be swapped: {names}")
         if summary.failed_earlier:
-            remarks.append(f"the lines that failed earlier were replayed, and {were_not} executed again")
+            remarks.append(f"the lines that failed earlier {replayed}, not executed again")
         if not self._replaces and (summary.conflicts or summary.failed_earlier or summary.fates[Fate.FAILED]):
             remarks.append(_TO_REPLACE)
         if summary.stopped or summary.interrupted:

@@ -55,6 +55,8 @@ class Results:
                 tempfile.TemporaryFile(dir=self.path.parent).close()
         except OSError as error:
             raise UsageProblem(f"--results {path}: {error.strerror or error}; nothing was sent") from error
+        self.is_earlier = path.is_file()
+        """Whether an earlier run has left the file."""
         self._layout = layout
         self._open: dict[int, str | list[str]] = {}
         """The rows that have been read and have not ended."""
@@ -97,7 +99,8 @@ class Results:
             return  # A line above the header stays where it is.
         else:
             self._shape = self._shape or _CsvShape(table, self._layout.encoding)
-            text = self._shape.line(row, operation_id, *status)
+            # Empty rows are kept, so that each row has the same number in both files.
+            text = self._shape.ending * self._layout.gaps.pop(line, 0) + self._shape.line(row, operation_id, *status)
         self._formatted.append((line, data := self._encoded(text)))
         self._formatted_bytes += len(data)
         if self._formatted_bytes > _STORED_AT_ONCE:
@@ -175,7 +178,7 @@ class _CsvShape:
     def __init__(self, table: Table, encoding: str) -> None:
         self._table, self._encoding = table, encoding
         self._separator = table.delimiter + " " * table.is_padded
-        self._ending = table.head[-1][len(table.head[-1].rstrip("\r\n")) :] or "\n"
+        self.ending = table.head[-1][len(table.head[-1].rstrip("\r\n")) :] or "\n"
         self._earlier_results = table.result_positions
 
     def header(self) -> str:
@@ -184,14 +187,14 @@ class _CsvShape:
     def line(self, row: str | list[str], *outcome: str) -> str:
         added = [each and (each if _is_plain(each) else self._inert(each)) for each in outcome]
         if row and isinstance(row, str):
-            return self._separator.join((row.rstrip("\r\n"), *added)) + self._ending
+            return self._separator.join((row.rstrip("\r\n"), *added)) + self.ending
         # The outcome belongs in its columns. A row of the wrong length gets fields beyond them, so that it is still
         # refused if the file is submitted without a correction.
         width = len(self._table.header)
         own = [*row[:width], *[""] * (width - len(row))]
         own = [cell for at, cell in enumerate(own) if at not in self._earlier_results]
         beyond = [_MISSHAPEN] if 0 < len(row) < width else row[width:]
-        return self._separator.join((*map(_quoted, own), *added, *map(_quoted, beyond))) + self._ending
+        return self._separator.join((*map(_quoted, own), *added, *map(_quoted, beyond))) + self.ending
 
     def _inert(self, text: str) -> str:
         """A cell that no spreadsheet takes for a formula, even if it splits the line at another delimiter."""

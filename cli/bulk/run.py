@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from ...base.errors import CommandFailed, FencepostError
 from ...base.metadata import without_trace
@@ -54,6 +55,8 @@ class BulkRun:
         self._reading: asyncio.Timeout | None = None
         # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
+        self._first_with_id: dict[str, tuple[Command, asyncio.Task[None]]] = {}
+        """For each id in flight, the first row that has it."""
 
     async def run(self, rows: AsyncIterator[Row | Refusal]) -> None:
         """Submit every row. If cancelled, rows in flight are counted as unknown."""
@@ -87,7 +90,14 @@ class BulkRun:
                 self._resumed(row, recorded)
             else:
                 await room.acquire()
-                group.create_task(self._one(row, recorded)).add_done_callback(lambda _: room.release())
+                task = group.create_task(self._one(row, recorded))
+                self._first_with_id.setdefault(row.command.operation_id, (row.command, task))
+                task.add_done_callback(partial(self._left, room, row.command.operation_id))
+
+    def _left(self, room: asyncio.Semaphore, operation_id: str, task: asyncio.Task[None]) -> None:
+        room.release()
+        if (first := self._first_with_id.get(operation_id)) and first[1] is task:
+            del self._first_with_id[operation_id]
 
     def _resumed(self, row: Row, recorded: Recorded) -> None:
         self.summary.resumed += 1
@@ -108,6 +118,9 @@ class BulkRun:
             self._lane_tail[row.command.lane] = settled
         sent = False
         try:
+            # Of two different commands with one id, the earlier line must win, even if it has to wait for its lane.
+            if (first := self._first_with_id.get(row.command.operation_id)) and first[0] != row.command:
+                await asyncio.wait([first[1]])
             if (before is not None and not await before) or self._stopped_before(row.line):
                 self._end(row, Fate.NOT_SUBMITTED)
                 return

@@ -56,9 +56,7 @@ def submit_bulk(session: Session, resource: str, effect: str, source: str, wait:
         try:
             run_async(bulk.rehearse if options["dry_run"] else partial(bulk.run, wait))
         finally:
-            # An interrupted run also leaves its results.
-            if bulk.results is not None and bulk.has_begun:
-                bulk.results.write(reads_rest=bulk.is_file)
+            bulk.write_results()  # An interrupted run has results too.
         return bulk.summary.exit_code
 
 
@@ -84,21 +82,23 @@ class _Bulk:
         )
         self._warn, self._timeout_s = session.render.warning, session.settings.timeout_s(CLIENT_TIMEOUT_S)
         self.summary = Summary(stop_on_error=options["stop_on_error"])
-        self.has_begun, self.is_file = False, is_regular_file(stream)
-        self._report = Report(session.render, self.summary, replaces=bool(options["replace"]))
+        self._has_begun, self._is_file = False, is_regular_file(stream)
+        self._cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
+        self._report = Report(session.render, self.summary, self._cancel, replaces=bool(options["replace"]))
         self._check = FieldCheck(fields, self._warn)
-        id_column, layout = fields.column(fields.operation_id), Layout(options["encoding"])
+        id_column = fields.column(fields.operation_id)
+        self._layout = layout = Layout(options["encoding"])
         self._total = None if session.render.quiet else count_records(stream, id_column, options["encoding"])
         self._client = session.client(timeout_s=CLIENT_TIMEOUT_S)
-        self.results = None
+        self._results = None
         if options["results"] is not None:
             _check_distinct(options["results"], stream, options["resume_file"])
-            self.results = Results(options["results"], layout, stack)
+            self._results = Results(options["results"], layout, stack)
         file = None if options["dry_run"] else options["resume_file"]
-        self._journal = file and Journal(file, self._client, self._warn, stack, keeps_results=bool(self.results))
+        self._journal = file and Journal(file, self._client, self._warn, stack, keeps_results=bool(self._results))
         others = [*map(fields.column, (fields.lane, fields.payload, *fields.metadata)), *fields.columns.values()]
         found = records(stream, id_column, other_fields=others, allow_sums=options["allow_sums"], layout=layout)
-        self._records = found if self.results is None else self.results.watch(found)
+        self._records = found if self._results is None else self._results.watch(found)
 
     async def run(self, wait: Wait) -> None:
         session, client, options = self._session, self._client, self._options
@@ -109,8 +109,7 @@ class _Bulk:
                 raise not_due(command.operation_id, not_before_ns)
             return bool(not_before_ns)
 
-        cancel = shlex.join(("fencepost", "command", "cancel", "--resource", self._resource, "--effect", self._effect))
-        names = warning_if_unknown(session, self._resource, self._effect, cancel, linger=wait is not Wait.DONE)
+        names = warning_if_unknown(session, self._resource, self._effect, self._cancel, linger=wait is not Wait.DONE)
         async with client, names:
             use_strict_lanes(client)
             target = await self._target()
@@ -128,7 +127,7 @@ class _Bulk:
             try:
                 with self._counting():
                     async with progress_display(session.render, self.summary, self._total):
-                        await run.run(with_warnings(rows, self._check, self._warn, self.summary))
+                        await run.run(with_warnings(rows, self._check, self._warn, self.summary, self._layout))
             finally:
                 self.summary.reroutes, self.summary.longest_reroute_s = client.reroutes.count, client.reroutes.longest_s
                 self._report.show_summary()
@@ -145,7 +144,9 @@ class _Bulk:
             rehearsal = Rehearsal(client, kinds, self._stack, target, needs_leader=needs_leader)
             try:
                 with self._counting():
-                    async for row in with_warnings(self._rows(rehearsal), self._check, self._warn, summary):
+                    async for row in with_warnings(
+                        self._rows(rehearsal), self._check, self._warn, summary, self._layout
+                    ):
                         ending = self._foreseen(row) if isinstance(row, Row) else row.ending
                         self._ended(ending)
                         if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
@@ -171,6 +172,17 @@ class _Bulk:
                 )
         return Ending(row.line, forecast.id, Fate.DONE, None, Status(forecast.state or "valid", "", forecast.error))
 
+    def write_results(self) -> None:
+        if self._results is None or not self._has_begun:
+            return
+        fates, is_dry = self.summary.fates, self._options["dry_run"]
+        has_outcomes = not is_dry and fates.total() > fates[Fate.REFUSED] + fates[Fate.NOT_SUBMITTED]
+        if has_outcomes or not self._results.is_earlier:
+            self._results.write(reads_rest=self._is_file)
+        else:
+            why = "this is a dry run" if is_dry else "this run has no outcome for any row"
+            self._warn(f"--results {self._options['results']} is from an earlier run, and is kept because {why}")
+
     async def _target(self) -> Target:
         needed = self._options["check_names"]
         return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, needed=needed)
@@ -184,13 +196,13 @@ class _Bulk:
     def _ended(self, ending: Ending) -> None:
         if ending.error is not None:
             self._report.problem(ending)
-        if self.results is not None:
-            self.results.add(ending)
+        if self._results is not None:
+            self._results.add(ending)
 
     @contextmanager
     def _counting(self) -> Iterator[None]:
         """Complete the summary when the block ends, also if it is interrupted."""
-        self.has_begun, interrupted = True, False
+        self._has_begun, interrupted = True, False
         try:
             yield
         except asyncio.CancelledError:
@@ -202,6 +214,8 @@ class _Bulk:
 
 def _check_distinct(results: os.PathLike[str], stream: IO[bytes], resume_file: os.PathLike[str] | None) -> None:
     """A slip of the hand must not overwrite the only copy of the input, or the record of what was done."""
+    if os.fspath(results) == "-":
+        raise UsageProblem("--results needs a file, because the summary goes to stdout; nothing was sent")
     what = "the resume file" if resume_file and os.path.realpath(resume_file) == os.path.realpath(results) else ""
     with suppress(OSError, ValueError):
         if is_regular_file(stream) and os.path.samestat(os.fstat(stream.fileno()), os.stat(results)):

@@ -261,7 +261,7 @@ def reused_error(known: CommandRecord) -> OperationIdReused:
 
 
 def not_replaced_error(operation_id: str, why: str) -> OperationIdReused:
-    return OperationIdReused(f"operation id {operation_id!r} belongs to a command that is not replaced, because {why}")
+    return OperationIdReused(f"command {operation_id!r} cannot be replaced, because {why}")
 
 
 def _doubt(command: CommandRecord) -> str:

@@ -128,7 +128,11 @@ def test_a_command_that_may_take_effect_is_not_replaced(cluster, tmp_path, state
     )
     for flags in (("--dry-run",), ()):
         code, body = run_json(*options, *flags)
-        assert (code, body["conflicts"], "is not replaced, because" in body["problems"][0]["message"]) == (6, 1, True)
+        assert (code, body["conflicts"], "cannot be replaced, because" in body["problems"][0]["message"]) == (
+            6,
+            1,
+            True,
+        )
     assert cluster.ids() == [name]
     cluster.held.clear()
 
@@ -189,7 +193,7 @@ def test_a_dry_run_knows_the_ids_that_the_cluster_has(payouts):
     assert picked(body, "valid", "new", "replayed", "failed_earlier", "repeated", "conflicts") == (3, 1, 2, 1, 1, 2)
     result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints)
     assert "line 3 b: failed earlier: COMMAND_FAILED" in result.stderr
-    assert "were not executed again" in result.stdout
+    assert "were only replayed, not executed again" in result.stdout
 
 
 def test_both_runs_agree_on_a_payload_that_was_stored_rounded_and_on_one_that_is_too_large(tmp_path):
@@ -201,6 +205,13 @@ def test_both_runs_agree_on_a_payload_that_was_stored_rounded_and_on_one_that_is
         source = write(tmp_path / "in", [exact, {"id": "b", "payee": "x", "cents": 1, "scan": "x" * 70_000}])
         for code, body in (dry(cluster, source), bulk(cluster, source)):
             assert (code, body["replayed"], [each["code"] for each in body["problems"]]) == (2, 1, ["TOO_LARGE"])
+
+
+def test_the_first_of_two_rows_with_one_id_wins_even_if_it_waits_for_its_lane(payouts):
+    source = file_of(payouts, "a,x,1", "b,x,2", "c,x,3", "c,y,999")
+    for _, body in (dry(payouts, source, "--lane-field", "payee"), bulk(payouts, source, "--lane-field", "payee")):
+        assert [each["line"] for each in body["problems"]] == [5]
+    assert paid(payouts) == [("a", 1), ("b", 2), ("c", 3)]
 
 
 def test_a_dry_run_warns_of_a_command_in_doubt(cluster, tmp_path):

@@ -100,6 +100,56 @@ def test_rows_that_are_refused_keep_their_place_and_stay_refused(payouts, tmp_pa
     assert (counts(first), counts(second)) == ({"done": 1, "refused": 5}, {"replayed": 1, "refused": 5})
 
 
+def test_empty_rows_keep_the_numbers_of_the_others(payouts, tmp_path):
+    source = write(tmp_path / "in.csv", ["id,payee,cents", "", "g1,a,1", ",,", "id,payee,cents", "g2,a,2"])
+    bulk(payouts, source, "--results", str(tmp_path / "results.csv"))
+    assert [row[:1] for row in rows_of(tmp_path / "results.csv")] == [["id"], [], ["g1"], [], [], ["g2"]]
+
+
+@pytest.mark.parametrize(
+    ("added", "options", "kept"),
+    [
+        ("fencepost_id,fencepost_state", (), []),
+        ("fencepost_id,note", (), ["fencepost_id", "note"]),
+        ("fencepost_id,fencepost_state", ("--id-field", "fencepost_id"), ["fencepost_id"]),
+    ],
+)
+def test_which_columns_of_a_results_file_are_left_out(payouts, tmp_path, added, options, kept):
+    name = f"left{len(kept)}"
+    assert (
+        bulk(payouts, write(tmp_path / "in.csv", [f"id,payee,cents,{added}", f"{name},a,1,{name},x"]), *options)[0] == 0
+    )
+    assert json.loads(payouts.get(name)["payload"]).keys() == {"id", "payee", "cents", *kept}
+
+
+@pytest.mark.parametrize("slip", [("--dry-run",), ("--id-field", "ref"), ("--map", "payee=who")])
+def test_a_run_without_outcomes_keeps_the_earlier_results(payouts, tmp_path, slip):
+    source, results = write(tmp_path / "in.csv", ["id,payee,cents", "kept,a,1"]), tmp_path / "results.csv"
+    options = (
+        "submit",
+        "ledger",
+        "credit",
+        "--bulk",
+        source,
+        "--endpoints",
+        payouts.endpoints,
+        "--results",
+        str(results),
+    )
+    run(*options)
+    earlier = results.read_text()
+    assert "is from an earlier run, and is kept" in run(*options, *slip).stderr
+    assert (results.read_text(), "succeeded" in earlier) == (earlier, True)
+
+
+@pytest.mark.parametrize(("encoding", "warns"), [("utf-8", True), ("cp1252", False)])
+def test_a_wrong_encoding_gets_a_warning(payouts, tmp_path, encoding, warns):
+    (tmp_path / "in.csv").write_text("id,payee,cents\ne,Café,1\n", encoding)
+    options = ("--endpoints", payouts.endpoints, "--dry-run", "--encoding", "cp1252")
+    result = run("submit", "ledger", "credit", "--bulk", f"@{tmp_path / 'in.csv'}", *options)
+    assert (result.exit_code, "looks like UTF-8" in result.stderr) == (0, warns)
+
+
 def test_json_input_gives_json_lines(payouts, tmp_path):
     rows, results = [{"id": "j1", "payee": "a", "cents": 1}, "{broken"], tmp_path / "results.jsonl"
     bulk(payouts, write(tmp_path / "in.jsonl", rows), "--results", str(results))
@@ -147,6 +197,7 @@ def test_an_interrupted_run_says_so_and_accounts_for_every_row(cluster, tmp_path
     assert process.returncode == 130
     assert re.search(r"^not submitted +2997$", output, re.MULTILINE)
     assert "interrupted; 2997 later lines were not read" in output
+    assert "fencepost command cancel --resource bank --effect pay" in output
     found = rows_of(tmp_path / "results.csv")[1:]
     assert [row[0] for row in found] == [f"i{number}" for number in range(3000)]
     assert [row[3] for row in found] == ["succeeded", "succeeded", "unknown", *["not submitted"] * 2997]
