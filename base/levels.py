@@ -93,7 +93,7 @@ RESENT_LEVEL = 7
 # -- level 8 ---------------------------------------------------------------------------------------
 
 MANY_LEVEL = 8
-"""One entry can cancel, resolve or discard many commands."""
+"""One entry can cancel, resolve or discard many commands, and one can stop a whole selection of them."""
 REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
 

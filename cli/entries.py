@@ -21,12 +21,14 @@ from ..leases.state import codec as coordination
 from ..outbox.state.codec import (
     Abandon,
     Activation,
+    BeginCancel,
     Cancel,
     Command,
     Definitions,
     Discard,
     Dispatch,
     Election,
+    EndCancel,
     Enqueue,
     Expiry,
     Losses,
@@ -80,6 +82,8 @@ TYPES: dict[type, str] = {
     Redo: "redo",
     Place: "place",
     Many: "many",
+    BeginCancel: "begin-cancel",
+    EndCancel: "end-cancel",
     Replace: "replace",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
@@ -245,6 +249,12 @@ def summary(row: Mapping[str, Any]) -> str:
             ids = content["ids"]
             more = f" and {len(ids) - IDS_SHOWN:,} more" if len(ids) > IDS_SHOWN else ""
             return summary({"content": {**content["request"], "id": ", ".join(ids[:IDS_SHOWN]) + more}})
+        case "begin-cancel":
+            first, end = content["bounds"][0], content["bounds"][-1]
+            count = sum(content["bounds"][1::2]) - sum(content["bounds"][::2])
+            return f"begin-cancel of {count:,} between entries {first} and {end - 1}" + _note(content)
+        case "end-cancel":
+            return f"end-cancel of the selection of entry {content['begun_at']}"
         case "expiry":
             return f"deadline of {content['resource']}: {', '.join(map(str, content['indexes']))}"
         case "pause":

@@ -186,9 +186,8 @@ class Renderer:
         cells = [[column.title.upper() for column in columns]]
         cells += [[_text(column.read(row)) for column in columns] for row in rows]
         widths = [max(len(line[at]) for line in cells) for at in range(len(columns))]
-        for number, line in enumerate(cells):
-            text = "  ".join(f"{cell:<{width}}" for cell, width in zip(line, widths, strict=True)).rstrip()
-            self._out(self.style(text, "1") if number == 0 else text)
+        head, *lines = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in cells]
+        self._out("\n".join([self.style(head, "1"), *lines]))
 
     def style(self, text: str, code: str, stream: IO[str] | None = None) -> str:
         """``text`` in an ANSI style, if colour is on."""
@@ -318,6 +317,8 @@ def _about_a_command(error: FencepostError) -> bool:
 
 def _field(row: Document, key: str) -> Any:
     value = getattr(row, key, None) if isinstance(row, Struct) else row.get(key)
+    if value is None or type(value) in (str, int, bool):  # This saves a long table most of its time.
+        return value
     return None if value is UNSET else to_wire(value)
 
 
@@ -333,7 +334,7 @@ def _text(value: Any) -> str:
 
 def _escaped(text: str) -> str:
     """Escape newlines and terminal control sequences."""
-    return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
+    return text if text.isprintable() else UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
 
 
 def _document(kind: str, body: Document) -> dict[str, Any]:

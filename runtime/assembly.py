@@ -13,6 +13,7 @@ import msgspec
 from ..api.access.gate import Gate
 from ..api.handlers.backup import BackupCalls
 from ..api.handlers.binding import BindingCalls
+from ..api.handlers.cancel_finisher import CancelFinisher
 from ..api.handlers.checks import CheckCalls
 from ..api.handlers.commands import CommandCalls
 from ..api.handlers.credentials import CredentialCalls
@@ -20,6 +21,7 @@ from ..api.handlers.fences import FenceCalls, ModeCalls
 from ..api.handlers.leases import HolderCalls
 from ..api.handlers.levels import FeatureLevels
 from ..api.handlers.log import LogCalls
+from ..api.handlers.many import ManyCalls
 from ..api.handlers.members import MemberCalls
 from ..api.handlers.pauses import PauseCalls
 from ..api.handlers.queries import NodeQueries
@@ -402,13 +404,16 @@ class WiredNode:
         machine_versions = self.transport.identities.machine_versions
         records = RecordCalls(loop, ports.records, address)
         loop.observe(records)
+        single = CommandCalls(
+            loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
+        )
+        many = ManyCalls(single)
+        loop.observe(CancelFinisher(loop, self.machine, lambda: effects.acting is not None, many.cancel))
         handlers = (
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.drill)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
-            CommandCalls(
-                loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
-            ),
+            *(single, many),
             CheckCalls(loop, self.machine, lambda: self.service, self.identity.incarnation, self.levels.require),
             rows,
             records,

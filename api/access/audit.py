@@ -8,6 +8,7 @@ from typing import Any
 
 from ...base.logs import get_logger
 from ...base.principal import Principal, without_tokens
+from ..many import IDS_MAX
 
 _LOG = get_logger("fencepost.audit")
 
@@ -15,7 +16,10 @@ BATCH_S = 0.1
 """Submissions, proposals and denials are collected for this long, so that one audit line covers many of them."""
 IDS_PER_LINE = 128
 _VALUE_CHARACTERS = 1024
-_PARAMETERS = "id node address learner target resource mode owner scope name names roles serial as dry_run".split()  # noqa: SIM905 - one line
+_PARAMETERS = (
+    "id", "node", "address", "learner", "target", "resource", "mode", "owner", "scope", "name", "names", "roles",
+    "serial", "as", "dry_run", "bounds",
+)  # fmt: skip
 """Only these request parameters are logged. Other parameters may hold secrets or payloads."""
 
 Caller = tuple[Principal, str]
@@ -35,7 +39,13 @@ class Audit:
             for name in _PARAMETERS
             if parameters.get(name)
         }
-        _line(caller, method, outcome, parameters=shown)
+        ids = parameters.get("ids") if method.startswith("command.") else None
+        if not ids or not isinstance(ids, list):
+            _line(caller, method, outcome, parameters=shown)
+            return
+        named = [without_tokens(str(each)[:_VALUE_CHARACTERS]) for each in ids[:IDS_MAX]]
+        for start in range(0, len(named), IDS_PER_LINE):
+            _line(caller, method, outcome, parameters=shown, ids=named[start : start + IDS_PER_LINE])
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
         """The operation ids, by resource, that the next audit lines will list for ``caller``. Append new ids here."""

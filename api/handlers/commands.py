@@ -6,17 +6,16 @@ that result.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol, TypeVar
 
-from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
+from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, WrongState
 from ...base.levels import AMENDMENT_LEVEL, RETRY_NOW_LEVEL, REVIVAL_LEVEL
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
-from ...outbox.dispatch.proposing import propose
 from ...outbox.resource import Answered, Found
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
@@ -29,7 +28,6 @@ from ...outbox.state.codec import (
     Resolve,
     Retry,
     check_note,
-    encode,
 )
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.corrections import failing_follow_up
@@ -42,10 +40,8 @@ from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Ruling, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
-from ...raft.core.entry import Entry, EntryKind
-from ...raft.node.calls import PendingCall, contained, require_leader, unknown
+from ...raft.node.calls import contained, require_leader
 from ...raft.node.loop import RaftLoop
-from ...raft.node.waiters.proposals import ProposalSink
 from ..commands import (
     CancelCommand,
     CommandRequest,
@@ -55,10 +51,13 @@ from ..commands import (
     ResolveCommand,
     RetryCommand,
 )
+from ..many import REQUEST_KEPT
 from ..method import serves
 from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
+from .command_call import CommandCall, SingleCall
 
+_R = TypeVar("_R", bound=CommandRequest)
 _FINDINGS = {"done": Ruling.DONE, "failed": Ruling.NOT_DONE}
 
 
@@ -77,6 +76,8 @@ class Tenure(Protocol):
     def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None: ...
 
     def ask(self, command: CommandRecord, answered: Callable[[Answered | None], None]) -> None: ...
+
+    def can_soon_ask(self) -> bool: ...
 
     def claim_again(self, name: str) -> None: ...
 
@@ -99,13 +100,13 @@ class CommandCalls:
     cancel_rows: Callable[[CancelCommand, WaitingRows, Reply[None]], None]
 
     @serves(CancelCommand)
-    def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
+    def cancel_one(self, request: CancelCommand, reply: Reply[Decision]) -> None:
         """An unknown command may still be a row in a source. It is then taken into the log and cancelled there."""
 
         def searched(found: WaitingRows | None, error: BaseException | None) -> None:
             found = found or WaitingRows([], {"": str(error)})
             for row in found.rows:
-                self._leading().check_may_end(row.resource)
+                self.leading().check_may_end(row.resource)
             if found.rows:
                 self.cancel_rows(request, found, contained(reply, partial(tried, found)))
             else:
@@ -116,33 +117,54 @@ class CommandCalls:
                 reply(None, error)
             # The row is in the log by now, unless it is invalid. It may also have got there during the search.
             elif request.id in self.machine.commands or not (found.rows or found.errors):
-                self._cancel(request, reply)
+                self._alone(request, reply, self.cancel, "cancelled")
             else:
                 raise _not_in_log(request.id, found)
 
-        self._leading()
+        self.leading()
         check_note(request.note)
         if request.id in self.machine.commands or request.id in self.machine.index_queue:
-            self._cancel(request, reply)
+            self._alone(request, reply, self.cancel, "cancelled")
             return
         try:
             self.find_rows(FindRows(request.id), contained(reply, searched))
         except CommandInvalid:  # No row can become a command with this id.
-            self._cancel(request, reply)
+            self._alone(request, reply, self.cancel, "cancelled")
         except Busy as error:
             searched(None, error)
 
-    def _cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
+    @serves(RetryCommand)
+    def retry_one(self, request: RetryCommand, reply: Reply[Decision]) -> None:
+        self._alone(request, reply, self.retry, "retried")
+
+    @serves(RedriveCommand)
+    def redrive_one(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
+        self._alone(request, reply, self.redrive, "redriven")
+
+    @serves(DiscardCommand)
+    def discard_one(self, request: DiscardCommand, reply: Reply[Decision]) -> None:
+        self._alone(request, reply, self.discard, "discarded")
+
+    @serves(ResolveCommand)
+    def resolve_one(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
+        self._alone(request, reply, self.resolve, "resolved")
+
+    def _alone(self, request: _R, reply: Reply[Decision], rule: Callable[[_R, CommandCall], None], word: str) -> None:
+        call = SingleCall(self.loop, request, reply, word)
+        call.contained(rule)(request, call)
+
+    # -- the rules for one command, which the requests about many commands use too -------------------
+
+    def cancel(self, request: CancelCommand, call: CommandCall) -> None:
         tenure, command, note = self._find(request)
         if command.state is CommandState.CANCELLED:
-            reply(_body(command, "cancelled"), None)
+            call.answer(_body(command, "cancelled"))
             return
         if command.state is CommandState.IN_DOUBT and command.cancel_ns:
-            reply(_body(command, "requested"), None)
+            call.answer(_body(command, "requested"))
             return
         if command.state in AT_REST and not would_keep_cancel(self.machine, command):
             raise _too_late(self.machine, command)
-        call = self._call(request, reply, command, "cancelled")
         # From now on, an attempt of this command starts only after its dispatch entry has committed. So an attempt
         # that is dispatched after the cancel entry cannot start before the cancel is decided.
         tenure.prepare_to_cancel(command)
@@ -169,28 +191,25 @@ class CommandCalls:
         else:
             answered(None)
 
-    @serves(RetryCommand)
-    def retry(self, request: RetryCommand, reply: Reply[Decision]) -> None:
+    def retry(self, request: RetryCommand, call: CommandCall) -> None:
         tenure, command, note = self._find(request)
         self.require_level("retrying a command", RETRY_NOW_LEVEL)
         state = command.state
         if state is CommandState.RETRY_WAIT and command.next_try_ns > self.loop.cluster_time_ns():
-            call = self._call(request, reply, command, "retried")
             self._propose(call, command, Retry(command.operation_id, command.attempt, note), "retried")
         elif state in (CommandState.COMMITTED, CommandState.RETRY_WAIT):
-            reply(_body(command, "retried" if tenure.retry_now(command) else "unchanged"), None)
+            call.answer(_body(command, "retried" if tenure.retry_now(command) else "unchanged"))
         elif state in (CommandState.DISPATCHED, CommandState.SUCCEEDED):
             # The command is already running or has succeeded. This is not an error: when an operator retries several
             # commands, retrying the first may already have unblocked the others.
-            reply(_body(command, "unchanged"), None)
+            call.answer(_body(command, "unchanged"))
         else:
             is_barred = overtaken_by(self.machine, command) or was_invalid(command.receipt)
             revivable = may_be_revived(command, self.machine.level) and not is_barred
             redrive = suggested("command redrive", command.operation_id) if revivable else ""
             raise _wrong(command, "it is not waiting for another attempt", redrive)
 
-    @serves(RedriveCommand)
-    def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
+    def redrive(self, request: RedriveCommand, call: CommandCall) -> None:
         tenure, command, note = self._find(request)
         failed = command.state is CommandState.FAILED
         if failed and (why := why_final(command, self.machine.level)):
@@ -206,7 +225,6 @@ class CommandCalls:
         if newer := overtaken_by(self.machine, command):
             why = f"it would reach its target after {newer!r}, which reports a newer ending"
             raise _wrong(command, why, "" if failed else suggested("command discard", command.operation_id))
-        call = self._call(request, reply, command, "redriven")
         entry = Redrive(command.operation_id, note, request.unless_cancelled and self.machine.level >= AMENDMENT_LEVEL)
         # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still
         # recognises the operation id, which is not known after a restore.
@@ -230,19 +248,17 @@ class CommandCalls:
 
         tenure.ask(command, call.contained(answered))
 
-    @serves(DiscardCommand)
-    def discard(self, request: DiscardCommand, reply: Reply[Decision]) -> None:
+    def discard(self, request: DiscardCommand, call: CommandCall) -> None:
         _, command, note = self._find(request)
         if not may_be_discarded(self.machine, command):
             raise _wrong(command, "only a dead letter can be discarded, or a failed follow-up that health reports")
-        call, entry = self._call(request, reply, command, "discarded"), Discard(command.operation_id, note)
+        entry = Discard(command.operation_id, note)
         if command.state is CommandState.DEAD:
             self._propose(call, command, entry, "discarded")
         else:
             self._amend(call, command, entry, _dismissed)
 
-    @serves(ResolveCommand)
-    def resolve(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
+    def resolve(self, request: ResolveCommand, call: CommandCall) -> None:
         tenure, command, note = self._find(request)
         finding = _FINDINGS.get(request.finding)
         if finding is None:
@@ -263,13 +279,11 @@ class CommandCalls:
         if result not in (b"", command.result) and (follow_up := failing_follow_up(self.machine, command)):
             # An attempt that is not in the log yet must not start with the old result.
             tenure.prepare_to_cancel(follow_up)
-            call = self._call(request, reply, command, "resolved")
             self._amend(call, command, entry, partial(_corrected, result, follow_up.operation_id))
             return
         retried = command.state not in AT_REST and self._doubt_about(tenure, command) not in (Doubt.NONE, Doubt.OPEN)
         if not retried and command.state not in (CommandState.IN_DOUBT, CommandState.DEAD):
             raise _wrong(command, "only a command in doubt or a dead letter can be resolved")
-        call = self._call(request, reply, command, "resolved")
         if retried:
             tenure.withdraw(command, lambda: self._propose(call, command, entry, "resolved"))
         else:
@@ -277,7 +291,7 @@ class CommandCalls:
 
     @serves(ClaimResource)
     def claim(self, request: ClaimResource, reply: Reply[Claimed]) -> None:
-        tenure = self._leading()
+        tenure = self.leading()
         name = request.name
         if not tenure.has(name):
             raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
@@ -286,7 +300,7 @@ class CommandCalls:
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _leading(self) -> Tenure:
+    def leading(self) -> Tenure:
         tenure = self.acting()
         require_leader(self.loop, self.leader_address)
         if tenure is None:
@@ -294,7 +308,7 @@ class CommandCalls:
         return tenure
 
     def _find(self, request: CommandRequest) -> tuple[Tenure, CommandRecord, str]:
-        tenure = self._leading()
+        tenure = self.leading()
         operation_id, note = request.id, request.note
         check_note(note)
         command = self.machine.commands.get(operation_id)
@@ -309,67 +323,33 @@ class CommandCalls:
         start = incarnation_start(self.machine, *tenure.token, self.loop.cluster_time_ns())
         return may_have_been_applied(self.machine, command, tenure.token.term, start)
 
-    def _call(self, request: CommandRequest, reply: Reply[Any], command: CommandRecord, word: str) -> PendingCall:
-        return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(command, word))
-
-    def _propose(self, call: PendingCall, command: CommandRecord, entry: OutboxEntry, word: str) -> None:
-        sink = call.contained_sink(_RequestSink(call, command, word))
-        self.loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), sink, (None,))
+    def _propose(self, call: CommandCall, command: CommandRecord, entry: OutboxEntry, word: str) -> None:
+        call.propose(command, entry, partial(_decided, command, word))
 
     def _amend(
-        self, call: PendingCall, command: CommandRecord, entry: OutboxEntry, decide: Callable[[CommandRecord], Decision]
+        self, call: CommandCall, command: CommandRecord, entry: OutboxEntry, decide: Callable[[CommandRecord], Decision]
     ) -> None:
         """Propose an entry that changes no command's state. ``decide`` makes the reply from the record afterwards."""
-
-        def applied() -> None:
-            call.answer(decide(self.machine.commands.get(command.operation_id) or command))
-
-        propose(
-            self.loop, entry, applied=call.contained(applied), failed=lambda: call.fail(_unknown(command, "changed"))
-        )
+        call.propose(command, entry, lambda *_: decide(self.machine.commands.get(command.operation_id) or command))
 
 
-@dataclass
-class _RequestSink(ProposalSink):
-    """Replies to an operator's call once the log entry that the call proposed has a result."""
-
-    _call: PendingCall
-    _command: CommandRecord
-    _word: str
-
-    def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
-        self._call.fail(NotLeader("this node is no longer the leader: nothing was done", next_step="retry"))
-
-    def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        # Prefer the record in the entry's result, because self._command may be an outdated copy from the archive.
-        command = results[0][0] if results[0] else self._command
-        if self._word == "cancelled" and command.state is not CommandState.CANCELLED:
-            if command.state in TERMINAL:
-                self._call.fail(_wrong(command, "it ended before it could be cancelled"))
-            elif not command.cancel_ns and command.state is CommandState.IN_DOUBT:
-                self._call.fail(_wrong(command, "it went in doubt before it could be cancelled"))
-            elif not command.cancel_ns:
-                # The entry carried the token of an earlier term, so it was a no-op.
-                self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry"))
-            else:
-                self._call.answer(_body(command, "requested"))
-        elif self._word == "retried" and not results[0]:
-            self._call.answer(_body(command, "unchanged"))
-        elif self._word != "cancelled" and not results[0]:
-            self._call.fail(_wrong(command, f"it was not {self._word}"))
-        else:
-            self._call.answer(_body(command, self._word, entries[0].index))
-
-    def lost(self, keys: Sequence[None]) -> None:
-        self.refused(keys, "LEADERSHIP_LOST", "")
-
-    def unknown(self, keys: Sequence[None]) -> None:
-        self._call.fail(_unknown(self._command, self._word))
-
-
-def _unknown(command: CommandRecord, word: str) -> OutcomeUnknown:
-    next_step = suggested("command show", command.operation_id, "--history")
-    return unknown(f"{command.operation_id!r} is {word}", next_step)
+def _decided(before: CommandRecord, word: str, changed: CommandRecord | None, entry_index: int) -> Decision:
+    # Prefer the record in the entry's result, because ``before`` may be an outdated copy from the archive.
+    command = changed or before
+    if word == "cancelled" and command.state is not CommandState.CANCELLED:
+        if command.state in TERMINAL:
+            raise _wrong(command, "it ended before it could be cancelled")
+        if not command.cancel_ns and command.state is CommandState.IN_DOUBT:
+            raise _wrong(command, "it went in doubt before it could be cancelled")
+        if not command.cancel_ns:
+            # The entry carried the token of an earlier term, so it was a no-op.
+            raise NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry")
+        return _body(command, "requested")
+    if word == "retried" and not changed:
+        return _body(command, "unchanged")
+    if word != "cancelled" and not changed:
+        raise _wrong(command, f"it was not {word}")
+    return _body(command, word, entry_index)
 
 
 def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> Decision:
@@ -393,9 +373,9 @@ def _dismissed(command: CommandRecord) -> Decision:
 
 def _too_late(machine: OutboxMachine, command: CommandRecord) -> WrongState:
     if command.cancel_ns and machine.losses.status(Lost.EFFECT, command.operation_id) is LossStatus.OPEN:
-        return _wrong(command, "its effect is lost; the request is kept, so it is redone only by its id")
+        return _wrong(command, f"its effect is lost; {REQUEST_KEPT}, so it is redone only by its id")
     kept = command.cancel_ns and command.state is not CommandState.SUCCEEDED
-    remark = "; the request is kept, so it runs again only if it is redriven by its id" if kept else ""
+    remark = f"; {REQUEST_KEPT}, so it runs again only if it is redriven by its id" if kept else ""
     return _wrong(command, f"it can no longer be cancelled{remark}")
 
 

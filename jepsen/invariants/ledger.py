@@ -5,7 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...outbox.state.codec import REDO, REDRIVE, SUBMIT, Command, Redo, Redrive, decode, encode, receipt_in
+from ...outbox.state.codec import (
+    REDO,
+    REDRIVE,
+    SUBMIT,
+    Command,
+    Redo,
+    Redrive,
+    decode,
+    encode,
+    entry_type_of,
+    receipt_in,
+)
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
 from .observed import Leadership, ObservedNode
@@ -164,7 +175,7 @@ def as_requested(entry: Entry) -> bytes:
 
 
 def is_outbox(entry: Entry, kind: int) -> bool:
-    return entry.kind == EntryKind.OUTBOX and entry.data[1:2] == bytes((kind,))
+    return entry.kind == EntryKind.OUTBOX and len(entry.data) > 1 and entry_type_of(entry.data) == kind
 
 
 def all_voters(configuration: Configuration) -> list[str]:

@@ -21,6 +21,7 @@ from ..capabilities import capabilities
 from ..resource import Resource
 from ..state.backlog import Backlog
 from ..state.backlog_limits import Limits
+from ..state.cancelling import is_being_cancelled
 from ..state.changes import Changes
 from ..state.codec import OutcomeRow, Retention
 from ..state.command_state import CommandState
@@ -312,6 +313,8 @@ class EffectsCoordinator(LoopObserver):
 
         Returns the empty string for any other cause.
         """
+        if not command.cancel_ns and is_being_cancelled(self._machine, command):
+            return "it is being cancelled"
         managed = self.managed.get(command.resource)
         if managed is None:
             return f"this node has no resource {command.resource!r}"

@@ -28,6 +28,7 @@ from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
 from ..capabilities import Capabilities, capabilities
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
+from ..state.cancelling import is_being_cancelled
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
@@ -229,8 +230,10 @@ class Dispatcher:
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
 
     def _awaits_cancel(self, commands: list[CommandRecord]) -> bool:
-        """Whether a state machine has cancelled one of these commands, and the entry for that is about to follow."""
+        """Whether an operator or a state machine has cancelled one of these commands, and its entry is to follow."""
         machine = self._context.machine
+        if machine.cancelling and any(is_being_cancelled(machine, each) for each in commands):
+            return True
         if not (cancelled := machine.unplaced.cancellations) or machine.level < ENQUEUED_LEVEL:
             return False
         return any(each.operation_id in cancelled for each in commands)

@@ -15,6 +15,7 @@ from ...base.token import FIRST_INCARNATION
 from ..capabilities import Capabilities, Occupied, capabilities, open_resource
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
+from ..state.cancelling import is_being_cancelled
 from ..state.codec import Activation
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
@@ -209,6 +210,14 @@ class ResourceSession:
     def _is_active(self) -> bool:
         return self.state in (ActivationState.ACTIVE, ActivationState.DRAINING)
 
+    @property
+    def can_soon_ask(self) -> bool:
+        """Whether the resource answers queries, and is being activated without any sign of trouble."""
+        if self._inactive_since is None or self._is_active() or self._authority.revoked or self.last_error:
+            return False
+        is_recent = self._context.clock.monotonic_ns() - self._inactive_since < ANSWER_TIMEOUT_S * 1e9
+        return is_recent and is_queryable(self.resource)
+
     def pump(self, now_ns: int) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
         if self._was_paused != self.dispatcher.paused:
@@ -217,7 +226,7 @@ class ResourceSession:
                 self.dispatcher.breakers.probe_soon()
                 self.resolver.consider(())
         gate, queue = self._context.gate, self.dispatcher.queue
-        queue.withholds = gate.why_withheld if gate.withholds else None
+        queue.withholds = self._withholds if gate.withholds or self._context.machine.cancelling else None
         if now_ns >= self._check_at_ns:
             self._check_at_ns = now_ns if queue.reconsider() else now_ns + ASSESS_NS
             self._backlog_watch.check()
@@ -230,6 +239,14 @@ class ResourceSession:
         if self.dispatcher.restored and not self.dispatcher.paused:
             self.dispatcher.restored.pump()
         return _earliest(check_ns, due_ns)
+
+    def _withholds(self, command: CommandRecord) -> bool:
+        gate = self._context.gate
+        return is_being_cancelled(self._context.machine, command) or bool(gate.withholds and gate.why_withheld(command))
+
+    def _unless_cancelling(self, command: CommandRecord | None) -> CommandRecord | None:
+        """A command that only waits for its cancellation needs no operator."""
+        return None if command is None or is_being_cancelled(self._context.machine, command) else command
 
     def check_effects(self) -> None:
         """Examine the unusable effects again now. A resource that is not active does that with its next claim."""
@@ -259,8 +276,8 @@ class ResourceSession:
             restored_lane=self.dispatcher.restored.waiting_since(now_ns - LATELY_NS)
             if self.dispatcher.restored
             else "",
-            withheld=queue.oldest_withheld(now_ns),
-            obstacle=queue.obstacle(now_ns - LATELY_NS, now_ns),
+            withheld=self._unless_cancelling(queue.oldest_withheld(now_ns)),
+            obstacle=self._unless_cancelling(queue.obstacle(now_ns - LATELY_NS, now_ns)),
             exposures=self.resource._exposures if isinstance(self.resource, Capabilities) else (),
         )
 

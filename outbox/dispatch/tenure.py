@@ -313,6 +313,10 @@ class Tenure:
         else:
             heard(None)
 
+    def can_soon_ask(self) -> bool:
+        """Whether it is worth waiting a moment before :meth:`ask`, because a resource is about to become active."""
+        return any(session.can_soon_ask for session in self._sessions.values())
+
     def session(self, name: str) -> ResourceSession | None:
         return self._sessions.get(name)
 

@@ -45,6 +45,8 @@ REDO = 19
 PLACE = 20
 MANY = 21
 REPLACE = 22
+BEGIN_CANCEL = 23
+END_CANCEL = 24
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -226,7 +228,8 @@ class Discard(NamedTuple):
 class Many(NamedTuple):
     """One cancel, resolve or discard entry for each of ``ids``, in that order. Needs feature level 8.
 
-    A redrive has no such form. Its entry's index becomes the command's lane position, which must be unique.
+    The commands all belong to one resource. A redrive has no such form, because its entry's index becomes the
+    command's lane position, which must be unique.
     """
 
     entry_type: int
@@ -249,6 +252,20 @@ class Many(NamedTuple):
         request = self.request
         kind, rest = type(request), request[1:]
         return [new_tuple(kind, (operation_id, *rest)) for operation_id in self.ids]
+
+
+class BeginCancel(NamedTuple):
+    """Records a selection of commands that are to be cancelled, and must not start. Needs feature level 8."""
+
+    bounds: list[int]
+    """In ascending order: the first log index of each range of commands, and the index after its last."""
+    note: str
+
+
+class EndCancel(NamedTuple):
+    """Forgets the selection of the entry at ``begun_at``, none of whose commands is left. Needs feature level 8."""
+
+    begun_at: int
 
 
 class Expiry(NamedTuple):
@@ -412,6 +429,8 @@ OutboxEntry = (
     | Redo
     | Place
     | Many
+    | BeginCancel
+    | EndCancel
     | Replace
 )
 
@@ -438,6 +457,8 @@ _KIND_OF: dict[type, int] = {
     Redo: REDO,
     Place: PLACE,
     Many: MANY,
+    BeginCancel: BEGIN_CANCEL,
+    EndCancel: END_CANCEL,
     Replace: REPLACE,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}

@@ -16,7 +16,18 @@ from google_crc32c import extend as crc_extend
 from ...base.levels import FENCED_TERMS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents
 from ...raft.core.entry import Entry
-from . import codec, enqueued, follow_ups, lifecycle, losses, operator_requests, replacement, retention, uncertainty
+from . import (
+    cancelling,
+    codec,
+    enqueued,
+    follow_ups,
+    lifecycle,
+    losses,
+    operator_requests,
+    replacement,
+    retention,
+    uncertainty,
+)
 from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
@@ -43,6 +54,8 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.DISCARD: operator_requests.apply_discard,
     codec.MANY: operator_requests.apply_many,
     codec.REPLACE: replacement.apply_replace,
+    codec.BEGIN_CANCEL: cancelling.apply_begin_cancel,
+    codec.END_CANCEL: cancelling.apply_end_cancel,
     codec.EXPIRY: operator_requests.apply_expiry,
     codec.TICK: lambda state, entry, tick: None,  # Only advances cluster time.
     codec.RETENTION: retention.apply_retention,

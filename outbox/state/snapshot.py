@@ -17,7 +17,7 @@ from ...base.levels import ADDITIONS_LEVEL, FOLLOW_UPS_LEVEL, RUNS_LEVEL
 from ...raft.core.contents import Contents, Volume, VolumeName
 from .backlog import Backlog
 from .blocks import Block
-from .codec import Activation, Enqueued, Retention
+from .codec import Activation, BeginCancel, Enqueued, Retention
 from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
@@ -31,7 +31,7 @@ FORMAT_VERSION = 10
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
 the commands of state machines, failed follow-ups, and the times that health needs.
-Versions 9 and 10 are those of feature levels 7 and 8."""
+Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -89,6 +89,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     failed_follow_ups: list[int] = []
     runs: list[tuple[int, Run]] = []
     last_endings: list[tuple[str, tuple[int, int]]] = []
+    cancelling: list[tuple[int, BeginCancel]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -156,6 +157,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             failed_follow_ups=sorted(chain.from_iterable(state.failed_follow_ups.values())),
             runs=sorted(state.runs.items()) if state.level >= RUNS_LEVEL else [],
             last_endings=sorted(state.last_endings.items()) if state.level >= RUNS_LEVEL else [],
+            cancelling=list(state.cancelling.items()),
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
@@ -294,6 +296,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
     state.incarnations = additions.incarnations
     state.archive.hidden.update({(number, index): resource for number, index, resource in additions.hidden})
     state.runs, state.last_endings = dict(additions.runs), dict(additions.last_endings)
+    state.cancelling = dict(additions.cancelling)
     return additions
 
 

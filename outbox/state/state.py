@@ -11,7 +11,7 @@ from ...base.levels import ARCHIVE_LEVEL
 from .archive import Archive
 from .backlog import Backlog, Unplaced
 from .capture import Captures
-from .codec import Activation, Election, Enqueued, Retention
+from .codec import Activation, BeginCancel, Election, Enqueued, Retention
 from .command_state import CommandState
 from .loss_table import LossTable
 from .on_end import AnyOnEnd
@@ -137,6 +137,8 @@ class OutboxState:
         self.placed = (0, 0)
         """The position of the state machine's last command or cancellation that has left that queue."""
         self.losses = LossTable()
+        self.cancelling: dict[int, BeginCancel] = {}
+        """The selections that are being cancelled, by the index of their entry. From feature level 8."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.hash_sum = 0

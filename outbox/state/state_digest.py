@@ -20,7 +20,7 @@ import google_crc32c
 import msgspec
 
 from ...base.token import FencingToken
-from .codec import Activation, Enqueued, Retention
+from .codec import Activation, BeginCancel, Enqueued, Retention
 from .command_state import CommandState
 from .loss_table import CommandLoss
 from .record import CommandRecord, HistoryRow
@@ -38,6 +38,7 @@ _RECORD_TAGS: dict[type, bytes] = {
     ElectionRecord: b"ElectionRecord",
     Retention: b"Retention",
     CommandLoss: b"CommandLoss",
+    BeginCancel: b"BeginCancel",
 }
 """Stored snapshots include these bytes in their digest, so they must stay the same when a class is renamed."""
 
@@ -96,7 +97,7 @@ def schedule_hash(command: CommandRecord) -> int:
     return crc * crc
 
 
-def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss) -> int:
+def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss | BeginCancel) -> int:
     crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record))
     return crc * crc
 
@@ -138,6 +139,7 @@ def other_hash_sum(state: OutboxState) -> int:
     total += sum([record_hash(activation) for activation in state.activations])
     total += sum(map(follow_up_hash, state.index_queue.values()))
     total += sum(map(record_hash, state.losses.by_number.values()))
+    total += sum(map(record_hash, state.cancelling.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
     # The default retention adds nothing to the sum, so that sums stored before retention existed stay valid.
     return total + (record_hash(state.retention) if any(state.retention) else 0)

@@ -32,6 +32,7 @@ from ...outbox.state.codec import (
     Command,
     OutboxEntry,
     encode,
+    entry_type_of,
     with_metadata,
     with_receipt,
 )
@@ -117,7 +118,11 @@ class Cancellations:
         for entry, result in zip(entries, results, strict=True):
             if type(result) is SubmitResult and self.notes:
                 changed.append(result.record)
-            elif type(result) is list and entry.kind == EntryKind.OUTBOX and (self.notes or entry.data[1] == CANCEL):
+            elif (
+                type(result) is list
+                and entry.kind == EntryKind.OUTBOX
+                and (self.notes or entry_type_of(entry.data) == CANCEL)
+            ):
                 changed += result
         for command in changed:
             if command.cancel_ns and command.operation_id not in self.notes:

@@ -126,8 +126,8 @@ class EndingKeeper:
                 continue
             if type(result) is list and entry.data[1] != codec.DISPATCH:
                 endings += self._endings(result, entry.time_ns)
-            if entry.data[1] in _NAMING:
-                endings += map(self._ending, self._named(entry))
+            if codec.entry_type_of(entry.data) in _NAMING:
+                endings += map(self._ending, self._named(entry, result))
         if not endings:
             return False
         before = bool(self._unwritten), self._is_urgent
@@ -138,10 +138,14 @@ class EndingKeeper:
             self._unwritten.update((each.id, each) for each in endings)
         return before != (True, self._is_urgent)
 
-    def _named(self, entry: Entry) -> list[CommandRecord]:
+    def _named(self, entry: Entry, changed: list[CommandRecord]) -> list[CommandRecord]:
         match codec.decode(entry.data):
             case codec.Cancel(operation_id=name) | codec.Discard(operation_id=name):
                 names = [name]
+            case codec.Many(ids=ids):
+                # Most are in the result, and looking them up again would read the archive.
+                known = {each.operation_id for each in changed}
+                names = [name for name in ids if name not in known]
             case codec.Abandon(ids=names) | codec.Losses(lost=Lost.EFFECT, ids=names):
                 pass
             case _:

@@ -285,6 +285,15 @@ def test_resume_and_retry_need_the_operate_permission_and_are_audited(world, met
     assert {each["outcome"]: each.get("parameters") for each in lines} == {"PERMISSION_DENIED": None, "ok": parameters}
 
 
+def test_the_audit_names_every_id_of_a_request_about_many_commands(world):
+    ids = [f"{number:0>256}" for number in range(300)]
+    assert (
+        Caller(world, world.leader(), "read", "submit").call("command.cancel_many", ids=ids).code == "PERMISSION_DENIED"
+    )
+    Caller(world, world.active_leader(), "operate").call("command.cancel_many", ids=ids)
+    assert [name for each in world.logged("audit") if each["outcome"] == "ok" for name in each["ids"]] == ids
+
+
 def test_token_requests_are_validated_and_idempotent(world, monkeypatch):
     monkeypatch.setattr(cluster, "TOKENS_MAX", 1)
     admin, token = Caller(world, world.leader(), "operate"), create(world, "t", "read")

@@ -92,6 +92,7 @@ def test_every_admin_method_is_served_and_only_diagnostic_methods_default_to_sta
 def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
     assert {each.method.name for each in requests() if each.method.writes and each.method.while_halted} == {
         *("cluster.accept", "command.cancel", "resource.pause", "resource.resume", "token.revoke", "cert.revoke"),
+        *("command.begin_cancel", "command.cancel_many"),
         *("member.add", "member.promote", "member.remove", "node.reload"),
         *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow"),
         *("machine.dismiss", "machine.upgrade", "machine.keep", "machine.shrink"),

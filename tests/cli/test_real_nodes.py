@@ -1,17 +1,22 @@
 """Commands whose answers depend on real node processes."""
 
-from contextlib import AsyncExitStack
+import asyncio
+import json
+import sqlite3
+import subprocess
+from contextlib import AsyncExitStack, closing, suppress
 
 import pytest
 
 from fencepost import Command
 from fencepost.base.errors import Busy
-from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.cluster.local import node_command, until
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
 
 from ..end_to_end.operator_shell import HANDLER, shell
 from ..end_to_end.support import FAST, LEDGER, credit, fencepost
+from .running import PROGRAM, environment
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
@@ -32,6 +37,48 @@ async def test_a_leader_that_is_out_of_file_descriptors_is_reported_as_busy(tmp_
         ran = await fencepost("status", cwd=tmp_path)
         assert (ran.code, ran.stdout.count(" follower ")) == (4, 2)
         assert "fencepost explain BUSY" in ran.stderr
+
+
+async def test_no_command_of_a_cancelled_file_runs_although_its_leader_and_its_client_are_killed(tmp_path):
+    async with LocalCluster(tmp_path, definitions=FAST + LEDGER) as cluster, cluster.client() as client:
+        cluster.start()
+        old = (await cluster.all_ready())["node_id"]
+        run = shell(tmp_path)
+        await run("resource pause ledger")
+        lines = (json.dumps({"id": f"{each:0>256}", "account": "a", "cents": 1}) for each in range(10_000))
+        (tmp_path / "wrong.jsonl").write_text("\n".join(lines))
+        await run("submit ledger credit --bulk @wrong.jsonl --lane-field account --wait committed")
+        await client.submit(
+            Command("right", "ledger", "credit", "a", {"account": "a", "cents": 7}), wait=Wait.COMMITTED
+        )
+        arguments = (
+            "command",
+            "cancel",
+            "--search",
+            "000",
+            "--yes",
+            "--endpoints",
+            ",".join(cluster.endpoints.values()),
+        )
+        cancel = await asyncio.create_subprocess_exec(
+            *PROGRAM, *arguments, env=environment(), stdout=subprocess.DEVNULL
+        )
+
+        async def first_cancelled():
+            return [each async for each in client.commands(state="cancelled", limit=1)] or None
+
+        try:
+            await until(first_cancelled, within_s=60, what="a cancelled command")
+        finally:
+            with suppress(ProcessLookupError):
+                cancel.kill()
+            await cancel.wait()
+        cluster.kill(old)
+        await run("resource resume ledger")
+        await run("wait --for command=right:succeeded --timeout 120s")
+        assert len([each async for each in client.commands(state="cancelled", limit=None)]) == 10_000
+    with closing(sqlite3.connect(tmp_path / "ledger.db")) as ledger:
+        assert ledger.execute("SELECT cents FROM entries").fetchall() == [(7,)]
 
 
 async def test_resolve_selects_commands_that_wait_for_a_retry(tmp_path):

@@ -2,20 +2,18 @@
 
 import json
 import sqlite3
-import string
 from contextlib import closing
 
 import pytest
 
 from fencepost import Command, Wait
-from fencepost.base.errors import OutcomeUnknown, WrongState
-from fencepost.cli.commands.outbox import operator_requests
-from fencepost.cli.commands.outbox.request_batch import CONCURRENT_LANES
+from fencepost.base.errors import Busy, OutcomeUnknown, WrongState
+from fencepost.cli.commands.outbox import operator_requests, request_batch
 
 from .nodes import Cluster
 from .running import error_of, run
 
-REQUESTS = [f"command.{verb}" for verb in ("cancel", "redrive", "resolve", "discard")]
+REQUESTS = [f"command.{verb}{form}" for verb in ("cancel", "redrive", "resolve", "discard") for form in ("", "_many")]
 
 
 def command(cluster, *arguments, **options):
@@ -23,15 +21,28 @@ def command(cluster, *arguments, **options):
 
 
 def sent(cluster):
-    return [request["id"] for request in cluster.tap.sent(*REQUESTS)]
+    return [name for request in cluster.tap.sent(*REQUESTS) for name in request.get("ids") or [request["id"]]]
 
 
-def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
+def report_level_7(cluster):
+    cluster.tap.rewrite["status"] = lambda status: {**status, "feature_level": 7}
+
+
+def decisions(result):
+    return {each["id"]: each["did"] for each in json.loads(result.stdout)["items"]}
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch, is_older):
+    if is_older:
+        report_level_7(fresh)
     fresh.add("dead", "a1", "b1", "a2", "b2", "a3", "b3")
     # While the confirmation prompt is open, another operator discards a2.
     monkeypatch.setattr(operator_requests, "confirm", lambda _: fresh.call("command.discard", id="a2"))
     result = command(fresh, "redrive", "--all", "-o", "json")
-    assert sorted(sent(fresh)[1:], key=lambda each: each[0]) == ["a1", "a2", "b1", "b2", "b3"]
+    redriven = {name: fresh.get(name)["place"] for name, did in decisions(result).items() if did == "redriven"}
+    assert sorted(redriven, key=redriven.get) == ["a1", "b1", "b2", "b3"]
+    assert (decisions(result)["a3"], fresh.get("a3")["place"]) == ("skipped", fresh.get("a3")["index"])
     assert json.loads(result.stdout)["counts"] == {"redriven": 4, "refused": 1, "skipped": 1}
     assert (result.exit_code, error_of(result)["committed"]) == (6, "yes")
 
@@ -65,6 +76,7 @@ def test_redrive_includes_failed_commands_only_if_that_state_is_asked_for(fresh)
 
 
 def test_cancel_starts_at_the_end_of_a_lane_and_filters_locally_for_older_nodes(fresh):
+    report_level_7(fresh)
     fresh.add("succeeded", "a0")
     fresh.add("dead", "a1")
     fresh.add("dispatched", "a2")
@@ -74,7 +86,59 @@ def test_cancel_starts_at_the_end_of_a_lane_and_filters_locally_for_older_nodes(
     fresh.tap.calls.clear()
     fresh.tap.ignored |= {"states", "effect"}
     assert command(fresh, "cancel", "--effect", "decline", "--yes").exit_code == 0
-    assert sent(fresh) == ["a1", "a4", "a3"]
+    assert [each["id"] for each in fresh.tap.sent("command.cancel")] == ["a1", "a4", "a3"]
+
+
+def test_a_selection_of_many_ranges_is_stopped_from_the_ends_of_its_lanes_before_any_cancel(fresh, monkeypatch):
+    monkeypatch.setattr(request_batch, "RANGES_MAX", 2)
+    fresh.add("committed", "a1", "b1", "a2", "b2", "a3")
+    a1, a2, a3 = (int(fresh.get(name)["index"]) for name in ("a1", "a2", "a3"))
+    result = command(fresh, "cancel", "--lane", "a", "--yes", "-o", "json")
+    assert (result.exit_code, decisions(result)) == (0, dict.fromkeys(("a1", "a2", "a3"), "cancelled"))
+    assert [each.get("bounds") for each in fresh.tap.sent("command.begin_cancel", *REQUESTS)] == [
+        [a2, a2 + 1, a3, a3 + 1],
+        [a1, a1 + 1],
+        None,
+    ]
+    assert (fresh.ids(state="committed"), result.stderr) == (["b1", "b2"], "")
+
+
+@pytest.mark.slow
+def test_a_cancellation_that_has_begun_says_that_the_cluster_finishes_it(fresh):
+    fresh.add("committed", "a1", "a2")
+    fresh.tap.refused["command.cancel_many"] = Busy("too much")
+    result = command(fresh, "cancel", "--all", "--yes", "-o", "json")
+    assert (decisions(result), error_of(result)["committed"]) == ({"a1": "requested", "a2": "requested"}, "yes")
+    assert "the cluster goes on to cancel" in result.stderr
+    fresh.wait_for("a2", "cancelled")
+
+
+@pytest.mark.parametrize(("error", "did"), [(Busy("too much"), "refused"), (OutcomeUnknown("no answer"), "unknown")])
+def test_nothing_is_cancelled_unless_the_selection_is_known_to_be_stopped(fresh, error, did):
+    fresh.add("committed", "a1", "a2")
+    fresh.tap.refused["command.begin_cancel"] = error
+    result = command(fresh, "cancel", "--all", "--yes", "-o", "json")
+    assert (result.exit_code, decisions(result), sent(fresh)) == (error.exit_code, {"a1": did, "a2": did}, [])
+    assert "goes on" not in result.stderr
+
+
+@pytest.mark.parametrize("quiet", [(), ("-q",)])
+def test_a_long_run_shows_its_progress(fresh, monkeypatch, quiet):
+    monkeypatch.setattr(operator_requests, "PROGRESS_EVERY_S", 0)
+    monkeypatch.setattr(request_batch, "IDS_MAX", 1)
+    fresh.add("dead", "a1", "a2")
+    result = command(fresh, "discard", "--all", "--yes", *quiet)
+    assert ("1 of 2 commands\n" in result.stderr, result.exit_code) == (not quiet, 0)
+
+
+def test_cancelling_a_failed_command_says_that_the_request_is_committed(fresh):
+    assert fresh.client.submit(Command("a1", "ledger", "debit")).state == "failed"
+    result = command(fresh, "cancel", "a1")
+    assert (result.exit_code, "nothing was committed" in result.stderr) == (6, False)
+    assert "the request is kept" in result.stderr
+    assert error_of(command(fresh, "cancel", "a1", "-o", "json"))["committed"] == "yes"
+    fresh.add("succeeded", "b1")
+    assert "nothing was committed" in command(fresh, "cancel", "b1").stderr
 
 
 @pytest.fixture(scope="module")
@@ -132,9 +196,10 @@ def test_a_request_for_many_commands_asks_for_confirmation_at_a_terminal(fresh, 
     assert "released  yes" in run(*release, input="c-old\n").stdout
 
 
-def test_a_cluster_failure_stops_the_batch(fresh):
-    fresh.add("dead", *string.ascii_lowercase[: CONCURRENT_LANES + 2])
-    fresh.tap.refused["command.discard"] = OutcomeUnknown("no answer")
+def test_a_cluster_failure_stops_the_batch(fresh, monkeypatch):
+    monkeypatch.setattr(request_batch, "IDS_MAX", 3)
+    fresh.add("dead", *"abcde")
+    fresh.tap.refused["command.discard_many"] = OutcomeUnknown("no answer")
     result = command(fresh, "discard", "--all", "--yes", "-o", "json")
     done = [each["did"] for each in json.loads(result.stdout)["items"]]
-    assert (result.exit_code, done) == (5, ["unknown"] * CONCURRENT_LANES + ["skipped"] * 2)
+    assert (result.exit_code, done) == (5, ["unknown"] * 3 + ["skipped"] * 2)

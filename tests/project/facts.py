@@ -114,6 +114,7 @@ KINDS: dict[str, tuple[str, str]] = {
         "`lines`, `valid`, `repeated`, `refused`, `conflicts`, `new`, `replayed`, `replaced`, `failed_earlier`, "
         "`in_doubt`, `unchecked`, `stopped`, `problems`",
     ),
+    "RequestProgress": ("`command cancel` and its like with a selection, stderr", "`ended`, `total`"),
     "BulkProgress": ("`submit --bulk`, stderr", "`ended`, `total`, a count per outcome"),
     "OperationId": ("`submit`, stderr", "`id`, before anything is sent"),
     "Command": ("`command show`", "the command, its `payload`, `waiting_reason`, and with `--history` its `history`"),
@@ -260,6 +261,9 @@ LIMITS = {
         ("outbox.dispatch.calls.batch:ERROR_CHARACTERS_MAX", "Characters in an attempt's error", "Truncated"),
         ("outbox.state.bookkeeping:HISTORY_ROWS_MAX", "History rows kept per command", ""),
         ("outbox.dispatch.policy:RetryPolicy.lost_max", "Attempts lost with their leader", "In doubt"),
+        ("api.many:IDS_MAX", "Ids in one `command.cancel_many` or its like", "COMMAND_INVALID"),
+        ("api.many:RANGES_MAX", "Ranges in one `command.begin_cancel`", "COMMAND_INVALID"),
+        ("api.many:SELECTIONS_MAX", "Selections that are being cancelled", "BUSY"),
     ],
     "Backlogs": [
         ("outbox.state.backlog_limits:Limits.commands", "Default `max_pending`", "BUSY; rows wait"),

@@ -71,6 +71,10 @@ def test_files_with_lanes_are_compared_with_a_file_without() -> None:
     assert run("benchmarks.bulk", "--rounds", "1", "--lines", "50", "--lanes", "8").count("x no lanes") == 4
 
 
+def test_cancelling_a_file_is_compared_with_submitting_it() -> None:
+    assert "cancel / submit" in run("benchmarks.cancel", "--rounds", "1", "--lines", "50")
+
+
 def test_http_api_is_compared_with_the_etcd_gateway() -> None:
     assert "x etcd at 64 connections" in run("benchmarks.http", "--rounds", "1", "--requests", "256")
 

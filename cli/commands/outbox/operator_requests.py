@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
 
-from ....api.commands import (
-    CancelCommand,
-    CommandDetail,
-    CommandSummary,
-    DiscardCommand,
-    GetCommand,
-    RedriveCommand,
-    ResolveCommand,
-    RetryCommand,
-)
+from ....api.commands import CommandDetail, CommandRequest, CommandSummary, GetCommand, RedriveCommand
+from ....api.many import REQUEST_KEPT, CancelMany, DiscardMany, ManyRequest, RedriveMany, ResolveMany, RetryMany
+from ....api.status import GetStatus
 from ....base import values
 from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
-from ...app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
-from ...output import PARTLY_COMMITTED
+from ....transport.client.api import Client
+from ...app import Session, UsageProblem, confirm, dry_run_option, in_background, subcommand, yes_option
+from ...output import PARTLY_COMMITTED, Renderer
 from .command import filter_options, find_commands, list_columns
-from .request_batch import MakeRequest, RequestBatch
+from .request_batch import RequestBatch
 
 _STATES = {
     "cancel": ("committed", "dispatched", "retry-wait"),
@@ -33,6 +28,8 @@ _STATES = {
     "discard": ("dead", "failed"),
 }
 """The values that ``--state`` accepts, for each subcommand."""
+
+PROGRESS_EVERY_S = 2.0
 
 _COLUMNS = ("id", "answer=did", "definite", "state", "attempt", "error")
 
@@ -69,7 +66,7 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
 @_selection
 @_note
 def cancel(session: Session, note: str, **selection: Any) -> None:
-    _run(session, "cancel", lambda each: CancelCommand(each, note), **selection)
+    _run(session, "cancel", CancelMany([], note), **selection)
 
 
 @subcommand(
@@ -86,7 +83,7 @@ def cancel(session: Session, note: str, **selection: Any) -> None:
 @_note
 def retry(session: Session, note: str, **selection: Any) -> None:
     states = (*_STATES["retry"], "dispatched", "succeeded") if selection["operation_id"] else ("retry-wait",)
-    _run(session, "retry", lambda each: RetryCommand(each, note), states, **selection)
+    _run(session, "retry", RetryMany([], note), states, **selection)
 
 
 @subcommand(
@@ -104,9 +101,8 @@ def retry(session: Session, note: str, **selection: Any) -> None:
 @_note
 @click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
 def redrive(session: Session, note: str, not_applied: bool, **selection: Any) -> None:
-    in_bulk = not selection["operation_id"]
-    states = ("dead",) if in_bulk else ("dead", "failed")
-    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied, in_bulk), states, **selection)
+    states = ("dead", "failed") if selection["operation_id"] else ("dead",)
+    _run(session, "redrive", RedriveMany([], note, not_applied), states, **selection)
 
 
 @subcommand(
@@ -132,7 +128,7 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
     if outcome == "failed" and selection["state"] == "dead":
         raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
     states = ("in-doubt", "dead") if outcome == "done" and selection["operation_id"] else ("in-doubt",)
-    _run(session, "resolve", lambda each: ResolveCommand(each, note, finding=outcome, result=text), states, **selection)
+    _run(session, "resolve", ResolveMany([], note, finding=outcome, result=text), states, **selection)
 
 
 @subcommand(
@@ -147,13 +143,13 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
 @_selection
 @_note
 def discard(session: Session, note: str, **selection: Any) -> None:
-    _run(session, "discard", lambda each: DiscardCommand(each, note), ("dead",), **selection)
+    _run(session, "discard", DiscardMany([], note), ("dead",), **selection)
 
 
 def _run(
     session: Session,
     verb: str,
-    request: MakeRequest,
+    request: ManyRequest,
     states: Sequence[str] = (),
     *,
     operation_id: str | None,
@@ -171,6 +167,7 @@ def _run(
         raise click.UsageError("a filter is empty")
     states = [state] if state else states or _STATES[verb]
     if operation_id is None:
+        status = session.ask(GetStatus())
         rows, following = session.run(lambda client: find_commands(client, states, **filters))
         if following is not None:
             session.render.notice(f"more may match: --after-index {following}")
@@ -192,7 +189,7 @@ def _run(
             redrive = values.suggested("command redrive", operation_id) if verb == "retry" and found.redrivable else ""
             raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}", next_step=redrive)
     else:
-        _send_one(session, request, operation_id)
+        _send_one(session, request.single(operation_id))
         return
     if dry_run:
         body = {"action": verb, "dry_run": True, "matched": len(rows), "items": rows}
@@ -201,7 +198,7 @@ def _run(
         return
     if rows and not yes:
         confirm(f"{verb.capitalize()} {_describe(rows)}")
-    _send_many(session, verb, RequestBatch(verb, rows, request))
+    _send_many(session, verb, RequestBatch(request, rows, status))
 
 
 def _has_open_result(command: CommandDetail) -> bool:
@@ -219,10 +216,17 @@ def _tally(counts: Counter[str]) -> str:
     return ", ".join(f"{count:,} {what}" for what, count in counts.most_common())
 
 
-def _send_one(session: Session, request: MakeRequest, operation_id: str) -> None:
-    show = values.suggested("command show", operation_id, "--history")
+def _send_one(session: Session, request: CommandRequest) -> None:
+    show = values.suggested("command show", request.id, "--history")
+    if isinstance(request, RedriveCommand):
+        request.unless_cancelled = False  # Naming the command overrides a request to cancel it.
     try:
-        body = session.ask(request(operation_id))
+        body = session.ask(request)
+    except WrongState as error:
+        if REQUEST_KEPT in error.message:
+            error.message += "; only the request is committed"
+            error.add_note(PARTLY_COMMITTED)
+        raise
     except OutcomeUnknown as error:
         error.next_step = show
         raise
@@ -232,20 +236,34 @@ def _send_one(session: Session, request: MakeRequest, operation_id: str) -> None
 
 
 def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
+    async def run(client: Client) -> None:
+        async with in_background(_show_progress(session.render, batch)):
+            await batch.run(client)
+
     try:
-        session.run(batch.run)
+        session.run(run)
     finally:  # Report the requests that were completed, even after an interrupt.
         items = list(batch.answers.values())
         counts = Counter(item["did"] for item in items)
         summary = f"{len(items):,} matched: {_tally(counts)}" if items else "no command matches"
         body = {"action": verb, "dry_run": False, "matched": len(items), "counts": dict(counts), "items": items}
         session.render.show("CommandDecisionList", body, _COLUMNS, rows="items", footer=[summary])
+        if batch.cluster_goes_on:
+            session.render.warning("the cluster goes on to cancel the 'requested' commands, and starts none of them")
     if counts["requested"]:
         session.render.warning("'requested' is not definite: an attempt is running or may have been applied")
     if batch.errors:
         error = next((each for each in batch.errors if isinstance(each, OutcomeUnknown)), batch.errors[0])
         done = len(items) - counts["refused"] - counts["skipped"] - counts["unknown"]
+        done += sum(REQUEST_KEPT in each.message for each in batch.errors)
         error.message = f"{done:,} of {len(items):,} requests are known to be committed; {error.message}"
         if done:
             error.add_note(PARTLY_COMMITTED)
         raise error
+
+
+async def _show_progress(render: Renderer, batch: RequestBatch) -> None:
+    while True:
+        await asyncio.sleep(PROGRESS_EVERY_S)
+        ended, total = batch.answered, len(batch.answers)
+        render.notice(f"{ended:,} of {total:,} commands", kind="RequestProgress", ended=ended, total=total)

@@ -1,72 +1,133 @@
-"""Sends one operator request for each of many commands: lanes concurrently, each lane in order."""
+"""Sends an operator's request for each command of a selection, and collects the answers."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Sequence
 from typing import Any
 
-from ....api.commands import CommandRequest, CommandSummary
+from msgspec.structs import replace
+
+from ....api.commands import CommandSummary
+from ....api.many import IDS_MAX, RANGES_MAX, BeginCancelling, CancelMany, ManyRequest, RedriveMany, bounds_of
 from ....api.method import to_wire
-from ....base.errors import FencepostError, NotFound, Outcome, WrongState
+from ....api.status import Status
+from ....base.errors import FencepostError, NotFound, Outcome, WrongState, all_errors
+from ....base.levels import MANY_LEVEL
 from ....transport.client.api import Client
 
-CONCURRENT_LANES = 16
+CANCELS_AT_ONCE = 2
+"""The requests that are under way together once the selection is stopped, and their order no longer matters."""
 _SKIPPED = {"did": "skipped", "definite": True, "error": None}
-
-MakeRequest = Callable[[str], CommandRequest]
-"""Makes the request for an operation id."""
+_UNKNOWN = {"did": "unknown", "definite": False, "state": None}
+_REQUESTED = {"did": "requested", "definite": False, "state": None}
 
 
 class RequestBatch:
-    """Sends the requests for ``rows``, which must be in log order.
+    """Sends ``request`` for ``rows``, which must be in log order. ``status`` is the leader's from before the listing.
 
-    ``answers`` is updated after each request, so it is accurate even after an interrupt.
+    ``answers`` is updated before and after each request, so it is accurate even after an interrupt.
     """
 
-    def __init__(self, verb: str, rows: Sequence[CommandSummary], request: MakeRequest) -> None:
+    def __init__(self, request: ManyRequest, rows: Sequence[CommandSummary], status: Status) -> None:
         self.answers: dict[str, dict[str, Any]] = {
             row.id: {"id": row.id, "state": row.state, "attempt": row.attempt, **_SKIPPED} for row in rows
         }
         self.errors: list[FencepostError] = []
         """The errors so far. Those that stopped the batch come first."""
-        if verb == "cancel":
-            # Cancel in reverse order, because cancelling the head of a lane would let the next command execute.
-            rows = sorted(rows, key=lambda row: row.place or row.index, reverse=True)
-        lanes: dict[object, list[str]] = {}
-        for row in rows:
-            lanes.setdefault((row.resource, row.lane) if row.lane else row.id, []).append(row.id)
-        self._lanes = iter(lanes.values())
-        self._verb = verb
-        self._make_request = request
+        self.answered = 0
+        self.cluster_goes_on = False
+        """Whether the cluster cancels the commands that have no answer yet, also without this client."""
+        self._request = request
+        self._rows = rows
+        self._incarnation = status.incarnation
+        self._is_joint = status.feature_level >= MANY_LEVEL
+        self._refused_lanes: set[tuple[str, str | None]] = set()
         self._stopped = False
 
     async def run(self, client: Client) -> None:
-        async with asyncio.TaskGroup() as workers:
-            for _ in range(CONCURRENT_LANES):
-                workers.create_task(self._work(client))
+        rows, is_cancel = self._rows, isinstance(self._request, CancelMany)
+        if is_cancel and self._is_joint:
+            await self._begin_cancel(client)
+        left = deque(_last_first(rows) if is_cancel and not self._is_joint else rows)
+        async with asyncio.TaskGroup() as senders:
+            for _ in range(CANCELS_AT_ONCE if self.cluster_goes_on else 1):
+                senders.create_task(self._send_all(client, left))
+        self.cluster_goes_on &= self._stopped
 
-    async def _work(self, client: Client) -> None:
-        for lane in self._lanes:
-            for operation_id in lane:
-                if self._stopped:
-                    return
-                if not await self._request(client, operation_id) and self._verb == "redrive":
-                    break  # later commands of the lane must not overtake this one
+    async def _send_all(self, client: Client, left: deque[CommandSummary]) -> None:
+        size = IDS_MAX
+        while left and not self._stopped:
+            page = [left.popleft() for _ in range(min(size if self._is_joint else 1, len(left)))]
+            # The later commands of a lane must not overtake one whose redrive was refused.
+            page = [row for row in page if (row.resource, row.lane) not in self._refused_lanes]
+            if page:
+                unanswered = await self._send(client, page)
+                left.extendleft(reversed(unanswered))
+                size = min(2 * (size - len(unanswered)), IDS_MAX)
 
-    async def _request(self, client: Client, operation_id: str) -> bool:
-        answer = self.answers[operation_id]
-        answer.update(did="unknown", definite=False, state=None)
+    async def _begin_cancel(self, client: Client) -> None:
+        """Stop the whole selection before any command is cancelled, which would let the next one of its lane start."""
+        parts = [self._rows]
+        if len(bounds_of(row.index for row in self._rows)) > 2 * RANGES_MAX:
+            rows = _last_first(self._rows)  # The cluster finishes the parts that it has, even if no others follow.
+            parts = [rows[first : first + RANGES_MAX] for first in range(0, len(rows), RANGES_MAX)]
+        for part in filter(None, parts):
+            request = BeginCancelling(self._incarnation, bounds_of(row.index for row in part), self._request.note)
+            self._update(part, _UNKNOWN)
+            try:
+                await client.ask(request)
+            except FencepostError as error:
+                for row in part:
+                    self._failed(row, error, stops=True)
+                return
+            self._update(part, _REQUESTED)
+            self.cluster_goes_on = True
+
+    async def _send(self, client: Client, page: list[CommandSummary]) -> list[CommandSummary]:
+        """Returns the rows for which nothing was done, and which are to be sent again."""
+        rows, before = {row.id: row for row in page}, list[dict[str, Any]]()
+        if not self.cluster_goes_on:
+            before = [dict(self.answers[row.id]) for row in page]
+            self._update(page, _UNKNOWN)
+        errors: dict[str, FencepostError] = {}
         try:
-            answer.update(to_wire(await client.ask(self._make_request(operation_id))))
+            if self._is_joint:
+                reply = await client.ask(replace(self._request, ids=list(rows)))
+                decisions = reply.decisions
+                for each in reply.errors:
+                    kind = all_errors().get(each.code, FencepostError)
+                    errors[each.id] = kind(each.message, next_step=each.next, outcome=Outcome(each.outcome))
+            else:
+                decisions = [await client.ask(self._request.single(page[0].id))]
         except FencepostError as error:
-            answer.update(error=error.message)
-            if error.outcome is not Outcome.UNKNOWN:
-                answer.update(did="refused", definite=True)
-            if isinstance(error, WrongState | NotFound):
-                self.errors.append(error)
-            else:  # Stop the batch, because any other error would also affect the remaining commands.
-                self.errors.insert(0, error)
-                self._stopped = True
-            return False
-        return True
+            decisions, errors = [], dict.fromkeys(rows, error)
+        for decision in to_wire(decisions):
+            self.answers[rows.pop(decision["id"]).id].update(decision)
+        for operation_id, failure in errors.items():
+            # Any other error would also affect the remaining commands.
+            self._failed(rows.pop(operation_id), failure, stops=not isinstance(failure, WrongState | NotFound))
+        self.answers.update((each["id"], each) for each in before if each["id"] in rows)
+        self.answered += len(page) - len(rows)
+        return list(rows.values())
+
+    def _failed(self, row: CommandSummary, error: FencepostError, *, stops: bool) -> None:
+        answer = self.answers[row.id]
+        answer["error"] = error.message
+        if error.outcome is not Outcome.UNKNOWN and not (stops and answer["did"] == "requested"):
+            answer.update(did="refused", definite=True)
+        if row.lane and isinstance(self._request, RedriveMany):
+            self._refused_lanes.add((row.resource, row.lane))
+        if not (stops and self._stopped and error is self.errors[0]):
+            self.errors.insert(0 if stops else len(self.errors), error)
+        self._stopped |= stops
+
+    def _update(self, rows: Sequence[CommandSummary], fields: dict[str, Any]) -> None:
+        for row in rows:
+            self.answers[row.id].update(fields)
+
+
+def _last_first(rows: Sequence[CommandSummary]) -> list[CommandSummary]:
+    """An order in which cancelling a command releases no selected command of its lane."""
+    return sorted(rows, key=lambda row: row.place or row.index, reverse=True)

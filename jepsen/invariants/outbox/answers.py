@@ -143,5 +143,6 @@ def _statements(invocation: Invocation, answer: Answer | Reply | None) -> Iterat
             yield _Statement(invocation.job.name, answer.state, result=answer.result)
     elif answer is not None and invocation.job.method.startswith("command.") and answer.error is None:
         body: dict[str, Any] = answer.body
-        for each in body.get("commands", [body]):
+        # The reply to ``command.begin_cancel`` is empty.
+        for each in body.get("commands", body.get("decisions", [body] if body else [])):
             yield _Statement(each["id"], each["state"], each.get("may_have_been_applied"))

@@ -20,6 +20,7 @@ from ....outbox.state.codec import (
     Dispatch,
     Expiry,
     Losses,
+    Many,
     Outcome,
     OutcomeRow,
     Redo,
@@ -154,6 +155,10 @@ class OutboxRules(Property):
             self._retried(entry, made, touched, due)
         elif isinstance(made, Redo | Abandon):
             self._repaired(entry, made, touched, repaired, replay)
+        elif isinstance(made, Many):
+            for single in made.singles():
+                own = {index: each for index, each in touched.items() if each[0].operation_id == single.operation_id}
+                self._operator_request(entry, single, own, replay)
         elif touched:
             self._operator_request(entry, made, touched, replay)
 
@@ -463,7 +468,7 @@ def _touched(replay: Replay, made: object) -> Iterable[CommandRecord]:
         indexes = made.indexes if isinstance(made, Expiry | Uncertain) else [row.index for row in made.rows]
         named = [machine.by_index.get(index) for index in indexes]
         return [each for each in named if each is not None and each.resource == made.resource]
-    if isinstance(made, Losses | Abandon):
+    if isinstance(made, Losses | Abandon | Many):
         return [each for each in map(machine.commands.get, made.ids) if each is not None]
     if isinstance(made, Activation):
         return list(machine.pending.get(made.resource, {}).values())

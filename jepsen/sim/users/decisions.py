@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
+from ....api.many import bounds_of
 from ....base.errors import StorageError
-from ....base.levels import REVIVAL_LEVEL
+from ....base.levels import MANY_LEVEL, REVIVAL_LEVEL
 from ....base.units import SECOND
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.listing import Filter, scan
@@ -27,6 +29,9 @@ PAUSE_NS = 1500 * SECOND // 1000
 """The mean time between two decisions."""
 RESOLVE_AFTER_NS = 60 * SECOND
 """When a command has been in doubt for this long in cluster time, the leader has given up querying its resource."""
+
+MANY_SHARE = 0.3
+"""The share of the requests that are about several commands, from feature level 8."""
 
 Request = tuple[str, dict[str, Any]]
 """An operator's request: a method name, and its parameters other than the operation id."""
@@ -48,6 +53,7 @@ class Decisions:
         self._world = world
         self.client = client or Client(world, "operator")
         self._random = stream(world.seed, "decisions" if client is None else f"decisions of {client.name}").random
+        self._many_random = stream(world.seed, f"selections of {self.client.name}").random
 
     def pause_ns(self) -> int:
         return int(2 * PAUSE_NS * self._random())
@@ -69,7 +75,36 @@ class Decisions:
         operations = [each for each in leader.machine.in_order[-60:] if each.state not in FINAL]
         if not operations:
             return
-        self.act_on(leader, operations[int(self._random() * len(operations))], cancels)
+        chosen = operations[int(self._random() * len(operations))]
+        if leader.machine.level >= MANY_LEVEL and len(operations) > 1 and self._many_random() < MANY_SHARE:
+            self._act_on_many(leader, chosen, operations, cancels)
+        else:
+            self.act_on(leader, chosen, cancels)
+
+    def _act_on_many(
+        self, leader: SimNode, chosen: CommandRecord, operations: list[CommandRecord], cancels: float
+    ) -> None:
+        """Send one request for the chosen command, and for up to three others that call for the same."""
+        if (request := self._decide(leader, chosen, cancels)) is None:
+            return
+        others = (each for each in operations if each is not chosen and self._decide(leader, each, cancels) == request)
+        selected = sorted([chosen, *islice(others, 3)], key=attrgetter("index"))
+        method, parameters = request
+        once = parameters.get("as") == "failed"
+
+        def send() -> None:
+            ids, at = [each.operation_id for each in selected], leader.name if once else ""
+            self.client.call(f"{method}_many", at=at, once=once, ids=ids, timeout_s=3.0, **parameters)
+
+        if method != "command.cancel":
+            send()
+            return
+        bounds, incarnation = bounds_of(each.index for each in selected), self._world.incarnation
+        job = self.client.call(
+            "command.begin_cancel", incarnation=incarnation, bounds=bounds, timeout_s=3.0, **parameters
+        )
+        if self._many_random() < 0.7:  # Otherwise the operator has gone, and the leader has to finish.
+            job.then = send
 
     def act_on(self, leader: SimNode, operation: CommandRecord, cancels: float) -> None:
         request = self._decide(leader, operation, cancels)

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
+from ...state.bookkeeping import HISTORY_ROWS_MAX
 from ...state.codec import TIME_NS_MAX
 from ...state.command_state import CommandState
 from ...state.receipt import was_invalid
@@ -108,7 +109,7 @@ class DispatchQueue:
         self._dead: dict[str, dict[int, CommandRecord]] = {}
         """Dead letters by lane and index. Empty unless dead letters block their lanes."""
         self.withholds: Callable[[CommandRecord], object] | None = None
-        """Says whether a command must not start because the log or a database has gone back in time."""
+        """Says whether a command must not start: it is being cancelled, or the log or a database has gone back."""
         self.withheld: OrderedDict[CommandRecord, None] = OrderedDict()
         """The commands for which it has said so. :meth:`reconsider` queues them again."""
 
@@ -235,7 +236,7 @@ class DispatchQueue:
         if command.lane in self._dead:
             self._unblock(command)
         lane = self._lanes.get(command.lane)
-        if lane is not None and any(each is command for each in lane):
+        if lane is not None and _is_still_in(lane, command):
             # The command became dead while it waited in a blocked lane, so it is still queued at its old position.
             self._lanes[command.lane] = deque(each for each in lane if each is not command)
         if command.lane in self._blocked_lanes:
@@ -519,6 +520,18 @@ class DispatchQueue:
     @property
     def has_ready(self) -> bool:
         return bool(self._ready)
+
+
+def _is_still_in(lane: deque[CommandRecord], redriven: CommandRecord) -> bool:
+    """Whether the command is at its old place. The search ends there, or many redrives would take quadratic time."""
+    new = redriven.lane_position
+    placings = (row.index for row in redriven.rows if row.state == _COMMITTED and row.index < new)
+    old_at_most = max(placings, default=new) if len(redriven.rows) < HISTORY_ROWS_MAX else new
+    for each in lane:
+        # A command with a later position than ``new`` may be at its own old place too.
+        if each is redriven or old_at_most < each.lane_position < new:
+            return each is redriven
+    return False
 
 
 def due_of(command: CommandRecord) -> int:

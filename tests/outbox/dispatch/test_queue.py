@@ -143,6 +143,24 @@ def test_redrive_in_a_blocked_lane_moves_command_to_the_end(dead_blocks: bool) -
     assert taken(queue) == []
 
 
+def test_commands_that_are_redriven_together_leave_their_old_places_in_a_blocked_lane() -> None:
+    queue = DispatchQueue(frozenset({"credit"}))
+    head, first, second, last, earlier = (new_record(index, "k") for index in (2, 3, 4, 5, 1))
+    head.state, earlier.lane_position = CommandState.IN_DOUBT, 6
+    for each in (head, first, second, last, earlier):
+        queue.offer(each)
+    redrives = {second: 10, earlier: 11, first: 12}
+    for each, position in redrives.items():
+        placings = sorted({each.index, each.lane_position, position})
+        each.rows = [HistoryRow(index, 0, CommandState.COMMITTED, 0, None, "") for index in placings]
+        each.lane_position = position
+    for each in redrives:
+        queue.redriven(each)
+    head.state = CommandState.SUCCEEDED
+    queue.changed(head)
+    assert taken(queue) == [5, 4, 1, 3]
+
+
 @pytest.mark.parametrize("lane", ["", "k"])
 @pytest.mark.parametrize("in_batch", [False, True])
 def test_a_redriven_command_is_taken_once(lane: str, in_batch: bool) -> None:

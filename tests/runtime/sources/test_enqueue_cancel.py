@@ -22,6 +22,7 @@ from fencepost import (
 )
 from fencepost.api.commands import CancelCommand, GetCommand
 from fencepost.api.handlers.levels import FeatureLevels
+from fencepost.api.many import CancelMany
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.dispatch.authority import Authority
 from fencepost.outbox.dispatch.proposing import propose
@@ -447,6 +448,18 @@ async def test_operators_cancel_also_deletes_a_row_that_survived_its_commit(shop
         await shop.status(refused=1)
         shop.insert(1, operation_id="a")  # No read reaches it, because it is behind the refused row.
         assert (await shop.client.ask(CancelCommand(id="a"))).did == "cancelled"
+        await eventually_async(lambda: shop.errors() == ["NOT_FOUND"])
+
+
+@only_sqlite
+async def test_operators_cancel_of_many_also_deletes_a_row_that_survived_its_commit(shop):
+    async with shop.node():
+        for name in "ab":
+            await shop.client.submit(Command(name, "cards", "charge", "a", 1, not_before=MONTH), wait=Wait.COMMITTED)
+        shop.insert(0, effect="chrage")
+        await shop.status(refused=1)
+        shop.insert(1, operation_id="b")
+        await shop.client.ask(CancelMany(["a", "b"]))
         await eventually_async(lambda: shop.errors() == ["NOT_FOUND"])
 
 

@@ -149,6 +149,22 @@ async def test_commands_get_their_endings_back_and_the_others_run(bank, guarante
                     await bank.call("command.redrive", name)
 
 
+async def test_one_entry_that_cancels_many_failed_commands_is_kept_for_each(bank):
+    names = ["fail_1", "fail_2"]
+    async with bank.node():
+        await bank.back_up()
+        await bank.take(*names)
+        await bank.reach(**dict.fromkeys(names, "failed"))
+        await eventually_async(lambda: len(bank.kept()) == 2)
+        await bank.shop.client.call("command.cancel_many", {"ids": names})
+    await bank.restore("--incarnation", "2")
+    async with bank.node():
+        await bank.reach(**dict.fromkeys(names, "failed"))
+        await bank.shop.status(state="active")
+        for name in names:
+            assert (await bank.shop.client.get(name)).cancel_asked_ns
+
+
 async def test_failure_is_kept_for_commands_that_were_running_in_the_backup_or_are_overdue(bank, monkeypatch):
     async with bank.node():
         bank.may_answer = False

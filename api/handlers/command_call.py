@@ -1,0 +1,70 @@
+"""How an operator's request about one command reaches the log, and gets its reply."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, ParamSpec, Protocol
+
+from ...base.errors import FencepostError, NotLeader, OutcomeUnknown
+from ...base.replies import Reply
+from ...base.values import suggested
+from ...outbox.state.codec import OutboxEntry, encode
+from ...outbox.state.record import CommandRecord
+from ...raft.core.entry import Entry, EntryKind
+from ...raft.node.calls import PendingCall, unknown
+from ...raft.node.loop import RaftLoop
+from ...raft.node.waiters.proposals import ProposalSink
+from ..commands import CommandRequest, Decision
+
+_P = ParamSpec("_P")
+
+Decide = Callable[[CommandRecord | None, int], Decision]
+"""Makes the reply from the command, if the applied entry has changed it, and that entry's index. It may raise."""
+
+
+class CommandCall(Protocol):
+    """A request about one command, which was made either alone or together with others. It ends exactly once."""
+
+    ended: bool
+
+    def answer(self, body: Decision) -> None: ...
+
+    def fail(self, error: FencepostError) -> None: ...
+
+    def contained(self, step: Callable[_P, None]) -> Callable[_P, None]: ...
+
+    def propose(self, command: CommandRecord, entry: OutboxEntry, decide: Decide) -> None:
+        """Append the entry, and end the call once it is applied. A call proposes one entry at most."""
+
+
+class SingleCall(PendingCall, ProposalSink):
+    """A :class:`CommandCall` that was made alone. ``word`` says what becomes of the command, such as "cancelled"."""
+
+    def __init__(self, loop: RaftLoop, request: CommandRequest, reply: Reply[Decision], word: str) -> None:
+        self._loop = loop
+        self._unknown = partial(unknown_whether, request.id, word)
+        super().__init__(loop, reply, request.limit_s, self._unknown)
+
+    def propose(self, command: CommandRecord, entry: OutboxEntry, decide: Decide) -> None:
+        self._loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), self.contained_sink(self), (decide,))
+
+    def applied(self, keys: Sequence[Decide], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self.answer(keys[0](results[0][0] if results[0] else None, entries[0].index))
+
+    def refused(self, keys: Sequence[Decide], code: str = "", leader: str = "") -> None:
+        self.fail(deposed())
+
+    def lost(self, keys: Sequence[Decide]) -> None:
+        self.fail(deposed())
+
+    def unknown(self, keys: Sequence[Decide]) -> None:
+        self.fail(self._unknown())
+
+
+def deposed() -> NotLeader:
+    return NotLeader("this node is no longer the leader: nothing was done", next_step="retry")
+
+
+def unknown_whether(operation_id: str, word: str) -> OutcomeUnknown:
+    return unknown(f"{operation_id!r} is {word}", suggested("command show", operation_id, "--history"))

@@ -1,0 +1,129 @@
+"""Admin methods that make one operator's request about many commands. They need feature level 8."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Any
+
+from msgspec import Meta, Struct, field
+
+from ..base.replies import Int64
+from .commands import (
+    CancelCommand,
+    CommandRequest,
+    Decision,
+    DiscardCommand,
+    RedriveCommand,
+    ResolveCommand,
+    RetryCommand,
+)
+from .method import Empty, Timed, change
+
+IDS_MAX = 512
+RANGES_MAX = 100_000
+SELECTIONS_MAX = 64
+"""How many selections can be in the middle of their cancellation."""
+REQUEST_KEPT = "the request is kept"
+"""In the message of a refused cancellation, these words say that the log has the request. Clients look for them."""
+
+
+class Undecided(Struct):
+    """The error with which the request about one command has ended."""
+
+    id: str
+    code: str
+    message: str
+    outcome: str
+    next: str
+
+
+class Decisions(Struct):
+    """The answers to a request about many commands. Nothing was done for an id that is in neither list: send it again.
+
+    Each reply answers at least one id.
+    """
+
+    decisions: list[Decision]
+    errors: list[Undecided]
+
+
+class ManyRequest(Timed[Decisions]):
+    ids: Annotated[list[str], Meta(min_length=1, max_length=IDS_MAX)]
+    note: str = ""
+
+    def single(self, operation_id: str) -> CommandRequest:
+        """The same request about one command."""
+        raise NotImplementedError
+
+
+@change("command.cancel_many", idempotent=True, while_halted=True)
+class CancelMany(ManyRequest):
+    """`command.cancel` for each id, except that the rows of sources are not searched.
+
+    Call `command.begin_cancel` first. Otherwise cancelling the first command of a lane can let the next one start.
+    """
+
+    def single(self, operation_id: str) -> CancelCommand:
+        return CancelCommand(operation_id, self.note)
+
+
+@change("command.retry_many", idempotent=True)
+class RetryMany(ManyRequest):
+    """`command.retry` for each id."""
+
+    def single(self, operation_id: str) -> RetryCommand:
+        return RetryCommand(operation_id, self.note)
+
+
+@change("command.redrive_many", idempotent=False)
+class RedriveMany(ManyRequest):
+    """`command.redrive` with `unless_cancelled` for each id, in this order, up to the first one that is refused."""
+
+    not_applied: bool = False
+
+    def single(self, operation_id: str) -> RedriveCommand:
+        return RedriveCommand(operation_id, self.note, self.not_applied, unless_cancelled=True)
+
+
+@change("command.discard_many", idempotent=False)
+class DiscardMany(ManyRequest):
+    """`command.discard` for each id."""
+
+    def single(self, operation_id: str) -> DiscardCommand:
+        return DiscardCommand(operation_id, self.note)
+
+
+@change("command.resolve_many", idempotent=False)
+class ResolveMany(ManyRequest, kw_only=True):
+    """`command.resolve` for each id."""
+
+    finding: str = field(name="as")
+    result: Any = b""
+
+    def single(self, operation_id: str) -> ResolveCommand:
+        return ResolveCommand(operation_id, self.note, finding=self.finding, result=self.result)
+
+
+@change("command.begin_cancel", idempotent=True, while_halted=True)
+class BeginCancelling(Timed[Empty]):
+    """Stop a selection of commands at once: none of them starts after the reply, under any leader.
+
+    `bounds` has, in ascending order, the first log index of each range of commands and the index after its last.
+    `incarnation` is that of `status` before the commands were listed, because a restore gives indexes out again.
+    Follow with `command.cancel_many`, in log order, for the answers. Otherwise the leader cancels the commands itself.
+    """
+
+    incarnation: int
+    bounds: Annotated[list[Int64], Meta(min_length=2, max_length=2 * RANGES_MAX)]
+    note: str = ""
+
+
+def bounds_of(indexes: Iterable[int]) -> list[int]:
+    """The ``bounds`` of :class:`BeginCancelling` that select exactly these log indexes."""
+    bounds: list[int] = []
+    for index in sorted(set(indexes)):
+        if bounds and bounds[-1] == index:
+            bounds[-1] += 1
+        else:
+            bounds += index, index + 1
+    return bounds

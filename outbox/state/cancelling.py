@@ -1,0 +1,34 @@
+"""The selections of commands that are being cancelled. Needs feature level 8.
+
+Cancelling a large selection takes many entries, because applying one entry must not stall a node. So a first entry only
+records the selection. No leader starts one of its commands from then on, and any leader can finish the cancellation.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+
+from ...raft.core.entry import Entry
+from .codec import BeginCancel, EndCancel
+from .record import CommandRecord
+from .state import OutboxState
+from .state_digest import record_hash, sum_of
+
+
+def apply_begin_cancel(state: OutboxState, entry: Entry, selection: BeginCancel) -> None:
+    state.cancelling[entry.index] = selection
+    state.hash_sum = sum_of(state.hash_sum + record_hash(selection))
+
+
+def apply_end_cancel(state: OutboxState, entry: Entry, end: EndCancel) -> None:
+    if selection := state.cancelling.pop(end.begun_at, None):
+        state.hash_sum = sum_of(state.hash_sum - record_hash(selection))
+
+
+def is_selected(command: CommandRecord, begun_at: int, selection: BeginCancel) -> bool:
+    """A later redrive or redo overrides the selection, as it overrides any request to cancel."""
+    return command.lane_position < begun_at and bisect_right(selection.bounds, command.index) % 2 == 1
+
+
+def is_being_cancelled(state: OutboxState, command: CommandRecord) -> bool:
+    return any(is_selected(command, *each) for each in state.cancelling.items())
