@@ -136,6 +136,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.backlog
 	$(PY) -m benchmarks.large
 	$(PY) -m benchmarks.bulk
+	$(PY) -m benchmarks.bulk_results
 
 mutate: $(VENV)/dev.stamp
 	$(PY) -m tests.project.mutate $(ARGS)

@@ -75,6 +75,11 @@ def test_cancelling_a_file_is_compared_with_submitting_it() -> None:
     assert "cancel / submit" in run("benchmarks.cancel", "--rounds", "1", "--lines", "50")
 
 
+def test_a_run_with_a_results_file_is_compared_with_one_without() -> None:
+    text = run("benchmarks.bulk_results", "--rounds", "1", "--rows", "50", "--large", "100")
+    assert (text.count("x the rate"), text.count("MiB with --results")) == (1, 2)
+
+
 def test_http_api_is_compared_with_the_etcd_gateway() -> None:
     assert "x etcd at 64 connections" in run("benchmarks.http", "--rounds", "1", "--requests", "256")
 
