@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import repeat
 from typing import IO, Any
 
 from msgspec import UNSET, Struct
@@ -40,6 +41,8 @@ from ..base.values import UNPRINTABLE, dumps
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"
 """Added as a note to an error that occurred after some requests of a batch were already committed."""
+_PLAIN = frozenset({str, int, bool})
+"""The types whose values are sent as they are."""
 
 
 @dataclass(frozen=True)
@@ -183,10 +186,9 @@ class Renderer:
             self._out("\x1b[H\x1b[2J", end="")
 
     def _table(self, columns: Sequence[Column], rows: Sequence[Document]) -> None:
-        cells = [[column.title.upper() for column in columns]]
-        cells += [[_text(column.read(row)) for column in columns] for row in rows]
-        widths = [max(len(line[at]) for line in cells) for at in range(len(columns))]
-        head, *lines = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in cells]
+        cells = [[column.title.upper(), *map(_text, map(column.read, rows))] for column in columns]
+        padded = [map(str.ljust, each, repeat(max(map(len, each)))) for each in cells]
+        head, *lines = map(str.rstrip, map("  ".join, zip(*padded, strict=True)))
         self._out("\n".join([self.style(head, "1"), *lines]))
 
     def style(self, text: str, code: str, stream: IO[str] | None = None) -> str:
@@ -317,12 +319,14 @@ def _about_a_command(error: FencepostError) -> bool:
 
 def _field(row: Document, key: str) -> Any:
     value = getattr(row, key, None) if isinstance(row, Struct) else row.get(key)
-    if value is None or type(value) in (str, int, bool):  # This saves a long table most of its time.
+    if value is None or type(value) in _PLAIN:
         return value
     return None if value is UNSET else to_wire(value)
 
 
 def _text(value: Any) -> str:
+    if type(value) is str and value.isprintable():  # Most cells of a long table are such text.
+        return value or "-"
     if value is None or value == "":
         return "-"
     if isinstance(value, bool):
@@ -334,7 +338,7 @@ def _text(value: Any) -> str:
 
 def _escaped(text: str) -> str:
     """Escape newlines and terminal control sequences."""
-    return text if text.isprintable() else UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
+    return UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text)
 
 
 def _document(kind: str, body: Document) -> dict[str, Any]:

@@ -248,11 +248,6 @@ class Many(NamedTuple):
             raise unknown_entry(f"outbox entry for many commands of type {self.entry_type}")
         return cast("Cancel | Resolve | Discard", decode(_HEADS[self.entry_type] + self.shared))
 
-    def singles(self) -> list[Cancel | Resolve | Discard]:
-        request = self.request
-        kind, rest = type(request), request[1:]
-        return [new_tuple(kind, (operation_id, *rest)) for operation_id in self.ids]
-
 
 class BeginCancel(NamedTuple):
     """Records a selection of commands that are to be cancelled, and must not start. Needs feature level 8."""

@@ -24,6 +24,7 @@ from .revival import amend, dismiss, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Ruling, Trigger
 from .uncertainty import may_have_been_applied
+from .untouched import UntouchedCancels
 
 BY_ENTRY = "cancelled by entry "
 """How the note of a cancellation begins that the application's machine has enqueued."""
@@ -195,7 +196,14 @@ _SINGLE_RULES: dict[int, Callable[[OutboxState, Entry, Any], list[CommandRecord]
 
 
 def apply_many(state: OutboxState, entry: Entry, many: Many) -> list[CommandRecord]:
-    return [command for each in many.singles() for command in _SINGLE_RULES[many.entry_type](state, entry, each)]
+    request, rule, changed = many.request, _SINGLE_RULES[many.entry_type], list[CommandRecord]()
+    shortcut = UntouchedCancels(state, entry, request) if isinstance(request, Cancel) else None
+    for operation_id in many.ids:
+        if shortcut and (command := shortcut.cancel(operation_id)):
+            changed.append(command)
+        else:
+            changed += rule(state, entry, request._replace(operation_id=operation_id))
+    return changed
 
 
 def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[CommandRecord]:

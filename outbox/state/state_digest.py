@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from functools import lru_cache
 from struct import Struct
 
 import google_crc32c
@@ -55,7 +56,7 @@ _encode_sorted = msgspec.msgpack.Encoder(order="sorted").encode
 _crc_of: Callable[[bytes], int] = google_crc32c.value
 _crc_extend: Callable[[int, bytes], int] = google_crc32c.extend
 _SUCCEEDED = CommandState.SUCCEEDED
-_NO_TOKEN = FencingToken(0, 0)
+NO_TOKEN = FencingToken(0, 0)
 
 
 def submission_hash(command: CommandRecord) -> int:
@@ -67,6 +68,7 @@ def submission_hash(command: CommandRecord) -> int:
     return crc * crc
 
 
+@lru_cache(maxsize=16)
 def row_prefix_crc(index: int, time_ns: int, state: str, token: FencingToken) -> int:
     """The CRC of the fields that many history rows of one entry share. :func:`row_hash` continues from this value."""
     return _crc_of(_ROW_PREFIX(index, time_ns, token[0], token[1]) + state.encode())
@@ -119,7 +121,7 @@ def hidden_hash(block_number: int, index: int) -> int:
 def kept_row_hash(command: CommandRecord, row: HistoryRow) -> int:
     """The :func:`row_hash` of an existing history row. A success that was redone has lost its result."""
     result = command.result if row.state == _SUCCEEDED and row is command.rows[-1] else b""
-    prefix_crc = row_prefix_crc(row.index, row.time_ns, row.state, row.token or _NO_TOKEN)
+    prefix_crc = row_prefix_crc(row.index, row.time_ns, row.state, row.token or NO_TOKEN)
     return row_hash(prefix_crc, command.index, row.attempt, row.note, result)
 
 
@@ -127,7 +129,7 @@ def command_hash_sum(command: CommandRecord) -> int:
     if not command.stored_digest:
         return 0
     total = submission_hash(command) + counters_hash(command) + schedule_hash(command)
-    for row in command.history[1:]:
+    for row in command.rows[1:]:
         total += kept_row_hash(command, row)
     return total
 

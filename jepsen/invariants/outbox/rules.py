@@ -156,9 +156,9 @@ class OutboxRules(Property):
         elif isinstance(made, Redo | Abandon):
             self._repaired(entry, made, touched, repaired, replay)
         elif isinstance(made, Many):
-            for single in made.singles():
-                own = {index: each for index, each in touched.items() if each[0].operation_id == single.operation_id}
-                self._operator_request(entry, single, own, replay)
+            for name in made.ids:
+                own = {index: each for index, each in touched.items() if each[0].operation_id == name}
+                self._operator_request(entry, made.request._replace(operation_id=name), own, replay)
         elif touched:
             self._operator_request(entry, made, touched, replay)
 

@@ -45,7 +45,8 @@ def test_one_entry_for_many_ids_equals_a_single_entry_for_each():
                 walk.step(checked=False)
             if any(walk.machine.retention):
                 break
-            token, chance = FencingToken(1, walk.term), walk.random
+            chance = walk.random
+            token = FencingToken(1, walk.term - (chance.random() < 0.1))
             ids = chance.choices([*walk.machine.commands, "nobody"], k=20)
             for request in (
                 Cancel("", token, chance.random() < 0.5, "wrong file"),
@@ -60,11 +61,21 @@ def test_one_entry_for_many_ids_equals_a_single_entry_for_each():
                     single.last_applied = walk.index  # The histories are equal only if all entries have one index.
                     expected += single.apply(replace(entry, data=encode(request._replace(operation_id=name))))
                 check(joint)
+                restored(joint.snapshot())  # This verifies the digest.
+                assert [each.finished_ns for each in changed] == [each.finished_ns for each in expected], seed
                 assert [each.operation_id for each in changed] == [each.operation_id for each in expected], seed
                 assert contents(joint) == contents(single), seed
                 if len(changed) > 1:
                     changed_several.add(type(request))
     assert changed_several == {Cancel, Resolve, Discard}
+
+
+def test_a_snapshot_in_progress_does_not_see_later_cancels():
+    script = at_level(MANY_LEVEL)
+    script.submit("a")
+    earlier = script.machine.snapshot()
+    script.write(Many.of(Cancel("", script.token, False, ""), ["a"]))
+    assert restored(earlier).commands["a"].state == "committed"
 
 
 def test_the_bytes_of_the_entries_never_change():
