@@ -31,6 +31,8 @@ class Forecast(Struct, omit_defaults=True):
     state: CommandState | None = None
     error: str = ""
     replaces: str = ""
+    why_kept: str = ""
+    """Why a replayed command that has not succeeded is not replaced, although that was asked for."""
 
 
 class Forecasts(QueryReply):

@@ -158,6 +158,9 @@ class Answered(NamedTuple):
 QUERY_FAILED = Answered(Found.UNKNOWN)
 """The answer for a query that has failed. The leader recognises this very object, and asks again later."""
 
+ID_TAKEN = Answered(Found.NOT_APPLIED)
+"""A ledger's answer if it has another command under the id. The leader recognises this very object too."""
+
 WORKER_LOST = "no answer from a worker"
 """Part of the error of an attempt whose worker may have died. Later leaders find it in the history."""
 

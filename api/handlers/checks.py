@@ -11,16 +11,24 @@ from ...base.metadata import without_trace
 from ...outbox.service.answers import not_replaced_error
 from ...outbox.service.submissions import ClientService
 from ...outbox.state.codec import Command, Replace, decode_submission, encode, with_metadata
+from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.record import CommandRecord
 from ...outbox.state.related_ids import replacement_id
-from ...outbox.state.replacement import REPLACEMENTS_MAX, generations_of, was_stopped, why_irreplaceable
+from ...outbox.state.replacement import (
+    REPLACEMENTS_MAX,
+    generations_of,
+    replacement_ids,
+    was_stopped,
+    why_irreplaceable,
+)
 from ...outbox.state.uncertainty import incarnation_start
 from ...raft.node.loop import RaftLoop
 from ..checks import CHECKED_MAX, CheckCommands, Forecast, Forecasts, Replaceable
 from ..method import serves
 
 _Kinds = tuple[Replaceable, ...]
+_WITHOUT_EFFECT = (CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED)
 
 
 @dataclass
@@ -66,11 +74,13 @@ class CheckCalls:
             # would use up an id for it. Nor does an outdated file undo the corrections that came after it.
             has_failed_again = same.operation_id != command.operation_id and not was_stopped(same)
             if why or has_failed_again or same is not newest:
-                return _replay(same)
+                return _replay(same, why if same is newest and same.state in _WITHOUT_EFFECT else "")
         if why:
             raise not_replaced_error(newest.operation_id, why)
         new_id = replacement_id(newest.operation_id)
-        submission = encode(command._replace(operation_id=new_id))
+        if error := self.service().refusal(new := command._replace(operation_id=new_id)):
+            return Forecast(command.operation_id, error.code, error=error.message)
+        submission = encode(new)
         self._check_size(encode(Replace(submission, newest.operation_id, True, self.incarnation)))
         return Forecast(new_id, replaces=newest.operation_id)
 
@@ -85,7 +95,7 @@ class CheckCalls:
             return "it has failed, which needs --replace failed"
         if (new_id := replacement_id(newest.operation_id)) in self.machine.commands:
             return f"the id {new_id!r} is taken"
-        is_last = _is_last(command.operation_id, newest.operation_id)
+        is_last = new_id not in replacement_ids(command.operation_id)
         return f"it is already replacement number {REPLACEMENTS_MAX}" if is_last else ""
 
     def _check_size(self, entry: bytes) -> None:
@@ -93,12 +103,5 @@ class CheckCalls:
             raise TooLarge(f"an entry holds at most {limit} bytes")
 
 
-def _is_last(first_id: str, operation_id: str) -> bool:
-    """Whether a further replacement would lie beyond the search of ``generations_of``."""
-    for _ in range(REPLACEMENTS_MAX):
-        first_id = replacement_id(first_id)
-    return first_id == operation_id
-
-
-def _replay(known: CommandRecord) -> Forecast:
-    return Forecast(known.operation_id, state=known.state, error=known.error)
+def _replay(known: CommandRecord, why_kept: str = "") -> Forecast:
+    return Forecast(known.operation_id, state=known.state, error=known.error, why_kept=why_kept)

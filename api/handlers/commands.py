@@ -11,12 +11,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol, TypeVar
 
+from msgspec.structs import replace
+
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, WrongState
-from ...base.levels import AMENDMENT_LEVEL, RETRY_NOW_LEVEL, REVIVAL_LEVEL
+from ...base.levels import AMENDMENT_LEVEL, REPLACEMENT_LEVEL, RETRY_NOW_LEVEL, REVIVAL_LEVEL
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
-from ...outbox.resource import Answered, Found
+from ...outbox.resource import ID_TAKEN, Answered, Found
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
     Cancel,
@@ -37,6 +39,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.operator_requests import may_be_discarded, would_keep_cancel
 from ...outbox.state.receipt import was_invalid
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
+from ...outbox.state.replacement import replacement_ids
 from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Ruling, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
@@ -239,7 +242,9 @@ class CommandCalls:
             if call.ended:
                 return
             if command.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED:
-                self._propose(call, command, entry, "redriven")
+                may_be_replaced = doubt is Doubt.RESTORE and self.machine.level >= REPLACEMENT_LEVEL
+                ids = replacement_ids(command.operation_id) if may_be_replaced else []
+                _rule_out(tenure, call, command, ids, partial(self._propose, call, command, entry, "redriven"))
             elif command.state is CommandState.DEAD and answer is not None and found is Found.APPLIED:
                 fact = (command.attempt, tenure.token, answer.result, "asked before it was redriven")
                 self._propose(call, command, Resolve(command.operation_id, Ruling.DONE, *fact), "resolved")
@@ -404,6 +409,28 @@ def _not_in_log(operation_id: str, found: WaitingRows) -> NotFound:
 def _wrong(command: CommandRecord, why: str, next_step: str = "") -> WrongState:
     next_step = next_step or _suggestion(command)
     return WrongState(f"command {command.operation_id!r} is {command.state.value}: {why}", next_step=next_step)
+
+
+def _rule_out(
+    tenure: Tenure, call: CommandCall, command: CommandRecord, ids: list[str], then: Callable[[], None]
+) -> None:
+    """Call ``then`` unless the resource has executed one of these replacements, in history that a restore has lost."""
+
+    def answered(answer: Answered | None) -> None:
+        if call.ended:
+            return
+        if answer is None:
+            call.fail(_redrive_unsafe(command))
+        elif answer is ID_TAKEN or answer.found is Found.APPLIED:
+            show = suggested("command show", command.operation_id)
+            call.fail(_wrong(command, f"the resource has executed its replacement {ids[0]!r}", show))
+        else:
+            _rule_out(tenure, call, command, ids[1:], then)
+
+    if ids:
+        tenure.ask(replace(command, operation_id=ids[0]), call.contained(answered))
+    else:
+        then()
 
 
 def _redrive_unsafe(command: CommandRecord) -> WrongState:

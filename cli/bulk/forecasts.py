@@ -1,8 +1,8 @@
-"""Asks the leader what submitting each row would do. A dry run reports that, and ``--replace`` acts on it."""
+"""Asks the leader what submitting each row would do. A dry run reports that, and some real runs need it."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 
 from ...api.checks import CHECKED_MAX, CheckCommands, Forecast, Replaceable
@@ -11,32 +11,34 @@ from ...base.errors import CommandInvalid, FencepostError, NotFound, OperationId
 from ...base.levels import REPLACEMENT_LEVEL
 from ...base.values import rounded
 from ...outbox.state.codec import Command, digest
+from ...outbox.state.command_state import CommandState
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...transport.client.api import Client
+from .layout import STATE_COLUMN, EarlierResult
 from .replays import Replacement
+from .report import Report
 from .rows import Refusal, Row
 from .scratch import scratch_database
 from .target import Target
 
 _BYTES_MAX = 2 << 20
+_MAY_HAVE_EFFECT = {*CommandState, "replaced"} - {CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED}
 
 
 class Forecaster:
     """Gives each row the id under which it is to run, or turns it into the refusal that it would meet."""
 
-    def __init__(self, client: Client, kinds: tuple[Replaceable, ...], stack: ExitStack) -> None:
-        self._client, self._kinds = client, kinds
+    def __init__(self, client: Client, kinds: tuple[Replaceable, ...], report: Report, stack: ExitStack) -> None:
+        self._client, self._kinds, self._report = client, kinds, report
         self._earlier = scratch_database(
             "CREATE TABLE lines (own_id TEXT PRIMARY KEY, digest BLOB, id TEXT, replaces TEXT) WITHOUT ROWID", stack
         )
         """The first line with each id. The cluster may not have its command yet, and never does in a dry run."""
         self.may_submit = True
+        self.knows_ids = True
 
-    async def rows(self, batches: AsyncIterator[list[Row | Refusal]]) -> AsyncIterator[Row | Refusal]:
-        async for batch in batches:
-            for part in _parts(batch):
-                for row in await self._foreseen(part):
-                    yield row
+    async def foresee(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
+        return [row for part in _parts(rows) for row in await self._foreseen(part)]
 
     async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
         valid = [row for row in rows if isinstance(row, Row)]
@@ -85,11 +87,19 @@ class Forecaster:
             if first[0] != own_digest:
                 return _refusal(row, OperationIdReused("an earlier line has the same id and another command"))
             forecast = Forecast(first[1], state=forecast.state, error=forecast.error, replaces=first[2])
+        elif self.knows_ids and not (forecast.code or forecast.state or forecast.replaces) and _has_run(row):
+            error = CommandInvalid(
+                f"the row's {STATE_COLUMN} says that it was submitted, but the cluster does not know this id; "
+                "check that a spreadsheet has not changed the id and that the options are the same, or remove the row"
+            )
+            return Refusal(row.line, own_id, error, stops_run=True)
         elif forecast.code:
             return _refusal(row, all_errors().get(forecast.code, CommandInvalid)(forecast.error))
         else:
             line = (own_id, own_digest, forecast.id, forecast.replaces)
             self._earlier.execute("INSERT INTO lines VALUES (?, ?, ?, ?)", line)
+        if forecast.why_kept:
+            self._report.warn(row.line, forecast.id, f"it cannot be replaced, because {forecast.why_kept}")
         command = row.command if forecast.id == own_id else row.command._replace(operation_id=forecast.id)
         if forecast.replaces:
             command = Replacement.of(command, forecast.replaces, also_if_stopped="cancelled" in self._kinds)
@@ -100,19 +110,22 @@ class Rehearsal(Forecaster):
     """For a dry run. It also has the leader bind the new payloads, and goes on if the leader cannot answer."""
 
     def __init__(
-        self, client: Client, kinds: tuple[Replaceable, ...], stack: ExitStack, target: Target, *, needs_leader: bool
+        self,
+        client: Client,
+        kinds: tuple[Replaceable, ...],
+        report: Report,
+        stack: ExitStack,
+        target: Target,
+        *,
+        needs_leader: bool,
     ) -> None:
-        super().__init__(client, kinds, stack)
+        super().__init__(client, kinds, report, stack)
         self._target, self._needs_leader = target, needs_leader
         self._no_ids = self._no_values = target.unreachable
         """Why the leader is no longer asked about ids, and about values."""
         self._no_values = self._no_values or target.unknown_name
         self.unchecked: dict[str, None] = {}
         """What could not be checked, and why."""
-
-    @property
-    def knows_ids(self) -> bool:
-        return not self._no_ids
 
     async def _foreseen(self, rows: list[Row | Refusal]) -> list[Row | Refusal]:
         rows = await super()._foreseen(rows)
@@ -138,6 +151,7 @@ class Rehearsal(Forecaster):
                 self._no_ids = _reason(error)
                 self._no_values = self._no_values or self._no_ids
         if commands:
+            self.knows_ids = False
             self.unchecked[f"whether the cluster has the ids already: {self._no_ids}"] = None
         return [Forecast(command.operation_id) for command in commands]
 
@@ -154,6 +168,11 @@ class Rehearsal(Forecaster):
         if why:
             self.unchecked[f"whether all values fit the effect: {why}"] = None
         return misfits
+
+
+def _has_run(row: Row) -> bool:
+    """Whether the row is from a results file which says that its command has taken effect, or still can."""
+    return isinstance(row.cells, EarlierResult) and row.cells.state in _MAY_HAVE_EFFECT
 
 
 def _reason(error: FencepostError) -> str:

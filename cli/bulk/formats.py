@@ -13,7 +13,7 @@ from typing import IO, Self
 from ...base.errors import CommandInvalid
 from ...base.values import dumps, shown
 from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, text_chunks
-from .layout import Layout, Table
+from .layout import STATE_COLUMN, EarlierResult, Layout, Table
 from .sums import Cells, CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
@@ -223,9 +223,9 @@ def _csv_rows(
     def bounded() -> Iterator[str]:
         nonlocal size
         for line in lines:
+            written.append(line)
             if (size := size + len(line)) > RECORD_CHARACTERS_MAX:
                 raise csv.Error(f"a row is {TOO_LONG}")
-            written.append(line)
             yield line
 
     csv.field_size_limit(RECORD_CHARACTERS_MAX)
@@ -246,9 +246,11 @@ def _csv_rows(
             elif any(cell and not name for name, cell in zip(names, cells, strict=True)):
                 yield number, CommandInvalid("the CSV row has a value in a column without a name")
             else:
-                yield (
-                    number,
-                    {name: cell for name, cell in zip(names, cells, strict=True) if name and name not in left_out},
-                )
+                row = {name: cell for name, cell in zip(names, cells, strict=True) if name and name not in left_out}
+                if is_results_file and STATE_COLUMN in names:
+                    row = EarlierResult(row)
+                    row.state = cells[names.index(STATE_COLUMN)].strip()
+                yield number, row
     except csv.Error as error:
+        layout.unparsed = chain(written, lines)
         raise CommandInvalid(f"invalid CSV: {error}; the rest was not read") from error

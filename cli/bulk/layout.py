@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import codecs
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ...base.values import text_encoding
 
-RESULT_COLUMNS = ("fencepost_id", "fencepost_state", "fencepost_result", "fencepost_error")
+STATE_COLUMN = "fencepost_state"
+RESULT_COLUMNS = ("fencepost_id", STATE_COLUMN, "fencepost_result", "fencepost_error")
 """The columns that a results file adds. They are left out when such a file is submitted."""
 
 _MARKS = {
@@ -18,6 +20,12 @@ _MARKS = {
     codecs.BOM_UTF16_BE: "utf-16-be",
     codecs.BOM_UTF8: "utf-8",
 }
+
+
+class EarlierResult(dict[str, str]):
+    """The cells of a row from a results file, without the ones that were added."""
+
+    state = ""
 
 
 class Table(NamedTuple):
@@ -50,6 +58,8 @@ class Layout:
     """If the rows are wanted, each CSV row by its line: as it is written, or as cells if it cannot be copied so."""
     gaps: dict[int, int] = field(default_factory=dict)
     """For those of the ``rows`` that follow empty rows, the number of these."""
+    unparsed: Iterable[str] = ()
+    """The lines from a row on that is not valid CSV."""
 
     def codec_for(self, head: bytes) -> str:
         """The codec that reads a file with these first bytes."""

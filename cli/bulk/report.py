@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
+from ...base.errors import OperationIdReused
 from ...outbox.state.command_state import CommandState
 from ..output import Renderer
 from .summary import Ending, Fate, Summary
@@ -22,9 +23,15 @@ class Report:
         self._render, self._summary, self._cancel, self._replaces = render, summary, cancel, replaces
         self._shown: Counter[str] = Counter()
         self._not_shown = 0
+        self._may_replace = False
         self._outages: set[str] = set()
 
     def problem(self, ending: Ending) -> None:
+        """Takes each line that has an error, or whose command has one."""
+        is_conflict = isinstance(ending.error, OperationIdReused)
+        self._may_replace |= is_conflict or (
+            (ending.fate is Fate.FAILED or not ending.error) and not ending.was_replaced
+        )
         if (error := ending.error) is None:
             return
         if ending.fate is Fate.NOT_SUBMITTED:
@@ -64,7 +71,8 @@ class Report:
             footer.append(
                 f"in doubt: {in_doubt} of the replayed commands; a real run stops there until they are resolved"
             )
-        footer += [f"not checked: {each}" for each in unchecked]
+        for each in unchecked:  # TSV has no footer.
+            (self._render.warning if self._render.format == "tsv" else footer.append)(f"not checked: {each}")
         footer += [*self._next_step(), "this was a dry run: nothing was submitted"]
         self._warn_of_more()
         self._render.show("BulkCheck", body, self._columns(counts), footer=footer)
@@ -104,7 +112,7 @@ class Report:
             remarks.append(f"fields with dates whose day and month can be swapped: {names}")
         if summary.failed_earlier:
             remarks.append(f"the lines that failed earlier {replayed}, not executed again")
-        if not self._replaces and (summary.conflicts or summary.failed_earlier or summary.fates[Fate.FAILED]):
+        if self._may_replace and not self._replaces:
             remarks.append(_TO_REPLACE)
         if summary.stopped or summary.interrupted:
             what = "interrupted" if summary.interrupted else f"stopped {summary.stopped}"

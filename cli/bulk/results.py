@@ -85,10 +85,12 @@ class Results:
 
     def add(self, ending: Ending) -> None:
         line, operation_id, fate, error, status, _ = ending
-        if status is None:
-            status = Status(fate.words, "", error.message) if error else _UNSENT._replace(state=fate.words)
-            if fate is Fate.UNKNOWN and error is None:
-                status = status._replace(error="the run ended before the answer came; run it again")
+        if status is not None:
+            status = status._replace(state="replaced") if status.error and ending.was_replaced else status
+        elif fate is Fate.NOT_SUBMITTED:
+            status = _UNSENT._replace(error=f"{_UNSENT.error} ({error.code})") if error else _UNSENT
+        else:
+            status = Status(fate.words, "", error.message if error else "the run ended before the answer; run it again")
         self._add(line, operation_id, status)
 
     def _add(self, line: int, operation_id: str, status: Status) -> None:
@@ -141,6 +143,9 @@ class Results:
                 file.writelines(
                     row[0] for row in self._database.execute("SELECT text FROM results ORDER BY line, rowid")
                 )
+                if reads_rest:
+                    with suppress(CommandInvalid):  # The run has already reported that the input cannot be read.
+                        file.writelines(map(self._encoded, self._layout.unparsed))
         except (OSError, sqlite3.Error) as error:
             raise StorageError(
                 f"--results {self.path} was not written: {getattr(error, 'strerror', None) or error}",

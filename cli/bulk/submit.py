@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from itertools import starmap
 from typing import IO, Any
 
 from ...outbox.requests import Answer, Wait
@@ -113,7 +114,7 @@ class _Bulk:
         async with client, names:
             use_strict_lanes(client)
             target = await self._target()
-            rows = self._rows(Forecaster(client, options["replace"], self._stack) if options["replace"] else None)
+            rows = self._rows(Forecaster(client, options["replace"], self._report, self._stack))
             if not options["allow_missing_fields"]:
                 rows = with_checked_header(rows, target, client, self._warn)
             submitter = OwnRepeats(Sender(client, self._warn), target.last_index)
@@ -141,13 +142,13 @@ class _Bulk:
             elif target.failure:
                 self._warn(f"the payloads are not compared with the effect: {target.failure}")
             kinds, needs_leader = self._options["replace"], self._options["check_names"]
-            rehearsal = Rehearsal(client, kinds, self._stack, target, needs_leader=needs_leader)
+            rehearsal = Rehearsal(client, kinds, self._report, self._stack, target, needs_leader=needs_leader)
             try:
                 with self._counting():
                     async for row in with_warnings(
                         self._rows(rehearsal), self._check, self._warn, summary, self._layout
                     ):
-                        ending = self._foreseen(row) if isinstance(row, Row) else row.ending
+                        ending = self._foreseen(row, rehearsal.knows_ids) if isinstance(row, Row) else row.ending
                         self._ended(ending)
                         if summary.count(ending, stops=isinstance(row, Refusal) and row.stops_run):
                             break
@@ -156,7 +157,7 @@ class _Bulk:
                     self._warn(f"these credentials may not submit to {self._resource!r}, so a real run needs others")
                 self._report.show_check(list(rehearsal.unchecked), knows_ids=rehearsal.knows_ids)
 
-    def _foreseen(self, row: Row) -> Ending:
+    def _foreseen(self, row: Row, knows_ids: bool) -> Ending:
         forecast, summary = row.forecast, self.summary
         assert forecast is not None
         if row.is_repeat:
@@ -170,7 +171,8 @@ class _Bulk:
                 self._report.warn(
                     row.line, forecast.id, f"would be replayed, and is {forecast.state}: {forecast.error}"
                 )
-        return Ending(row.line, forecast.id, Fate.DONE, None, Status(forecast.state or "valid", "", forecast.error))
+        status = Status(forecast.state or ("valid" if knows_ids else "unchecked"), "", forecast.error)
+        return Ending(row.line, forecast.id, Fate.DONE, None, status)
 
     def write_results(self) -> None:
         if self._results is None or not self._has_begun:
@@ -187,14 +189,18 @@ class _Bulk:
         needed = self._options["check_names"]
         return await Target.look_up(self._client, self._resource, self._effect, self._timeout_s, needed=needed)
 
-    def _rows(self, forecaster: Forecaster | None) -> AsyncIterator[Row | Refusal]:
-        parse, batches = partial(parse_row, self._resource, self._effect, self._check), read_ahead(self._records)
-        if forecaster is None:
-            return (parse(*record) async for batch in batches for record in batch)
-        return forecaster.rows([parse(*record) for record in batch] async for batch in batches)
+    async def _rows(self, forecaster: Forecaster) -> AsyncIterator[Row | Refusal]:
+        parse = partial(parse_row, self._resource, self._effect, self._check)
+        async for batch in read_ahead(self._records):
+            rows: Iterable[Row | Refusal] = starmap(parse, batch)
+            is_results_file = self._layout.table is not None and self._layout.table.result_positions
+            if is_results_file or self._options["dry_run"] or self._options["replace"]:
+                rows = await forecaster.foresee(list(rows))
+            for row in rows:
+                yield row
 
     def _ended(self, ending: Ending) -> None:
-        if ending.error is not None:
+        if ending.error is not None or (ending.status and ending.status.error) or ending.fate is Fate.FAILED:
             self._report.problem(ending)
         if self._results is not None:
             self._results.add(ending)

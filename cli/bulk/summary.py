@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from ...base import errors
 from ...base.errors import CommandFailed, FencepostError, Outcome
+from ...outbox.state.revival import replacement_in
 from ...transport.client.lanes import REFUSALS
 from ..scheduled import NotDue
 
@@ -61,6 +62,13 @@ class Ending(NamedTuple):
     """None if the cluster has not given the state of the line's command."""
     is_earlier: bool = False
     """Whether an earlier run or line has submitted the command."""
+
+    @property
+    def was_replaced(self) -> bool:
+        """Whether the line's command has failed, and another one has taken its place."""
+        return self.status is not None and bool(
+            self.status.error and replacement_in(self.status.error, self.operation_id)
+        )
 
 
 class Unconfirmed(errors.OutcomeUnknown):

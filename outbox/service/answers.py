@@ -256,8 +256,9 @@ def expired_error(operation_id: str) -> OperationIdExpired:
 
 def reused_error(known: CommandRecord) -> OperationIdReused:
     message = f"operation id {known.operation_id!r} belongs to another command, at index {known.index}"
-    successor = replaced_by(known)
-    return OperationIdReused(f"{message}, which was replaced by {successor!r}" if successor else message)
+    if successor := replaced_by(known):
+        return OperationIdReused(f"{message}, which was replaced by {successor!r}")
+    return OperationIdReused(f"{message}, which has succeeded" if known.state is CommandState.SUCCEEDED else message)
 
 
 def not_replaced_error(operation_id: str, why: str) -> OperationIdReused:

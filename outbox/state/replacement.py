@@ -82,9 +82,18 @@ def why_irreplaceable(state: OutboxState, original: CommandRecord, new: Command,
     if doubt := may_have_been_applied(state, original, start.term, start):
         is_restore = doubt is Doubt.RESTORE
         return "it may have been redriven before a restore" if is_restore else "an attempt may have been applied"
-    if original.error.startswith(FROM_THE_LEDGER) or KEY_REUSED in original.error:
+    errors = (original.error, *(row.note for row in original.rows))
+    if any(each.startswith(FROM_THE_LEDGER) or KEY_REUSED in each for each in errors):
         return "the resource may have executed another command with its id"
     return "" if replacement_id(original.operation_id) else "its id is too long for the suffix of a replacement"
+
+
+def replacement_ids(operation_id: str) -> list[str]:
+    """The ids that a command's replacement can have, and that one's, and so on."""
+    found: list[str] = []
+    while len(found) < REPLACEMENTS_MAX and (operation_id := replacement_id(operation_id)):
+        found.append(operation_id)
+    return found
 
 
 def generations_of(state: OutboxState, operation_id: str) -> list[CommandRecord]:
@@ -115,10 +124,15 @@ def apply_replace(
     if was_stopped(original) and not replace.also_if_stopped:
         return NotReplaced(replace.original_id, "an operator has cancelled or discarded it")
     submitted = apply_command(state, entry, command)
-    assert isinstance(submitted, SubmitResult), "a replacement's id has no timestamp, so it cannot have expired"
+    if isinstance(submitted, Expired):  # The suffix has given the id the length and form of an old UUIDv7.
+        return submitted
     error = original.error + replaced_note(command.operation_id)
     if original.state is not _DEAD:
-        amend(state, entry, original, error=error)
+        # Its retention starts again, because it is all that keeps the corrected row from running under the first id.
+        if original.operation_id in state.by_id:
+            state.ended.remove(original)
+            state.ended.append(original)
+        amend(state, entry, original, error=error, finished_ns=entry.time_ns)
         return Replaced(submitted, [])
     begin_change(state, original)
     original.error = error

@@ -37,8 +37,12 @@ def replaced_note(successor: str) -> str:
 
 def replaced_by(command: CommandRecord) -> str:
     """The id of the command's replacement, or empty if it has none."""
-    successor = replacement_id(command.operation_id) if _REPLACED in command.error else ""
-    return successor if successor and command.error.endswith(replaced_note(successor)) else ""
+    return replacement_in(command.error, command.operation_id)
+
+
+def replacement_in(error: str, operation_id: str) -> str:
+    successor = replacement_id(operation_id) if _REPLACED in error else ""
+    return successor if successor and error.endswith(replaced_note(successor)) else ""
 
 
 def was_dismissed(command: CommandRecord, level: int) -> bool:

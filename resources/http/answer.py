@@ -30,11 +30,15 @@ In order: a request with the same key is still being processed; the request was 
 refused permanently; it was applied earlier.
 """
 
-_REUSE = r"re-?us|used|already|another|differ|match|conflict|duplicate|same|exist|taken|unique"
+_REUSE = r"re-?us|(?<![a-z])used|already|another|differ|conflict|duplicate|same|taken|unique"
 _KEY = r"(?<![a-z])key(?![a-z])|request.?id"
 _REUSED_KEY = re.compile(
-    rf"idempotency.?error|(idempoten|{_KEY}).{{0,100}}({_REUSE})|({_REUSE}).{{0,100}}(idempoten|{_KEY})", re.IGNORECASE
+    rf"idempotency.?error|idempoten.{{0,100}}(match|exist)|match.{{0,100}}idempoten"
+    rf"|(idempoten|{_KEY}).{{0,100}}({_REUSE})|({_REUSE}).{{0,100}}(idempoten|{_KEY})",
+    re.IGNORECASE,
 )
+_DONE_BEFORE = re.compile(r"already|duplicate|exists", re.IGNORECASE)
+"""In a 409, these words say that some request has been executed, even if no key is named."""
 _ECHO = re.compile(
     rf'"[\w-]{{0,40}}(?:key|request.?id)" ?: ?"(?![^" ]{{0,255}}(?:{_REUSE}))[^" ]{{0,255}}"', re.IGNORECASE
 )
@@ -61,7 +65,8 @@ def outcome_of(
     if meaning == "in-progress":
         why = f"in progress with the same key (set conflict if this API means something else): {why}"
     elif 400 <= status < 500:
-        return failed(f"{KEY_REUSED}: {why}" if tells_of_reused_key(text) else why, replayed=replayed)
+        is_reused = tells_of_reused_key(text) or (status == 409 and _DONE_BEFORE.search(text))
+        return failed(f"{KEY_REUSED}: {why}" if is_reused else why, replayed=replayed)
     elif 300 <= status < 400:
         target = secrets.hide(re.sub(r"(?<=//)[^/]*@|[?#].*", "", reply.headers.get("Location", "")))[:200]
         why = f"HTTP {status} redirects to {target or 'no location'}, which is not followed; check url and path"

@@ -26,6 +26,10 @@ _CONVERSION = re.compile(
 )
 _DIRECT = re.compile(rf"\$\d+{_CAST}|cast\s*\(\s*\$\d+\s+as\s+{_TYPE}\s*\)", re.IGNORECASE)
 """A cast that only gives a parameter its type."""
+_OTHER_CONVERSION = re.compile(
+    r"(?<!')(?<!\(\))::(?!\s*(?:text|varchar)\b)|\b(?:cast|to_date|to_timestamp|to_number)\s*\(", re.IGNORECASE
+)
+"""Any conversion, except one to text, or that of a literal or of a function without arguments."""
 
 _READ_TYPES = "SELECT ARRAY(SELECT format_type(each, -1) FROM unnest($1::oid[]) AS each)"
 _SCREEN = """DO $fencepost$ DECLARE
@@ -62,7 +66,10 @@ class Probe:
         conversions = [each for each in _CONVERSION.findall(self._statement.sql) if not _DIRECT.fullmatch(each)]
         if conversions and "case" in self._statement.identifiers:
             self.unchecked = "the SQL has a CASE, so its own conversions of text were not all tried"
-        elif conversions:
+            return
+        if "text" in self._types and _OTHER_CONVERSION.search(_CONVERSION.sub("$0", self._statement.sql)):
+            self.unchecked = "the SQL converts the result of an expression, which was not tried"
+        if conversions:
             parameters = [f"${number}::{name}" for number, name in enumerate(self._types, 1)]
             self._queries.append("SELECT " + ", ".join(f"({each}) IS NULL" for each in (*parameters, *conversions)))
             self._prepared.append(await session.prepare(self._queries[1]))

@@ -29,6 +29,7 @@ TRIAL_S = 5.0
 _WRONG_TYPE = 3091
 """SQLITE_CONSTRAINT_DATATYPE, for which the sqlite3 module has no name."""
 _TOKENS = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/|[:@$]?[\w.]+|[()]""", re.DOTALL)
+_UPSERT_OF_PARAMETER = re.compile(r"\bdo\s+update\b.*[:@$]\w", re.IGNORECASE | re.DOTALL)
 _NEEDS_ROWS = "what the statement writes depends on the database's rows, so the types of its columns were not checked"
 
 
@@ -54,7 +55,7 @@ class _Copy:
     def __init__(self, connection: sqlite3.Connection, statement: Statement) -> None:
         self._connection = connection
         self._whole = self._writing = statement.copy_on(connection, statement.source)
-        self._unchecked = ""
+        self._unchecked = _NEEDS_ROWS if _UPSERT_OF_PARAMETER.search(statement.source) else ""
         if unconditional := _without_condition(statement.source):
             # An UPDATE converts its values only if it finds a row.
             self._writing = statement.copy_on(connection, unconditional)

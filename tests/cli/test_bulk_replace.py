@@ -96,6 +96,42 @@ def test_an_outdated_file_does_not_undo_a_correction_that_has_failed(payouts):
     assert decode(entry.data).incarnation == 1
 
 
+@pytest.mark.parametrize("corrections", [["a,x,1"], ["a,x,-2", "a,x,2"], ["a,x,-2"]])
+def test_an_original_is_not_redriven_if_a_restore_has_lost_its_executed_replacement(tmp_path, corrections):
+    with Cluster(tmp_path, definitions=PAYOUTS) as cluster:
+        bulk(cluster, file_of(cluster, "a,x,-1"))
+        cluster.client.backup(tmp_path / "backup")
+        is_paid = [bulk(cluster, file_of(cluster, row), *REPLACE)[0] for row in corrections][-1] == 0
+        cluster.stop("n1")
+        (tmp_path / "n1").rename(tmp_path / "lost")
+        assert run("snapshot", "restore", str(tmp_path / "backup"), str(tmp_path / "n1")).exit_code == 0
+        cluster.start("n1")
+        cluster._elect(cluster.nodes["n1"])
+        options = ("--endpoints", cluster.endpoints)
+        result = run("submit", "ledger", "credit", "--bulk", file_of(cluster, "a,x,-1"), *REPLACE, *options)
+        assert "it cannot be replaced, because it may have been redriven before a restore" in result.stderr
+        result = run("command", "redrive", "a", *options)
+        assert result.exit_code == (6 if is_paid else 0)
+        assert (f"has executed its replacement 'a~r{len(corrections)}'" in result.stderr) == is_paid
+
+
+def test_a_results_file_whose_ids_have_changed_pays_nothing_again(payouts):
+    results, edited = payouts.folder / "results.csv", payouts.folder / "edited.csv"
+    bulk(payouts, file_of(payouts, "007,x,1", "008,x,-2"), "--results", str(results))
+    edited.write_text(results.read_text().replace("00", "").replace("-2", "2"))
+    for code, body in (dry(payouts, f"@{edited}"), bulk(payouts, f"@{edited}"), bulk(payouts, f"@{edited}", *REPLACE)):
+        assert (code, body["stopped"]) == (2, "at line 2: COMMAND_INVALID")
+    assert paid(payouts) == [("007", 1)]
+
+
+def test_the_first_file_shows_which_of_its_rows_were_replaced(payouts):
+    for row in ("a,x,-1", "a,x,1"):
+        bulk(payouts, file_of(payouts, row), *REPLACE)
+    options = ("--endpoints", payouts.endpoints, "--results", str(results := payouts.folder / "results.csv"))
+    result = run("submit", "ledger", "credit", "--bulk", file_of(payouts, "a,x,-1"), *options)
+    assert ("--replace" in result.stdout, results.read_text().splitlines()[1].split(",")[4]) == (False, "replaced")
+
+
 def test_the_number_of_replacements_is_limited(payouts):
     codes = [bulk(payouts, file_of(payouts, f"a,x,-{each + 1}"), *REPLACE)[0] for each in range(REPLACEMENTS_MAX + 2)]
     assert codes == [8] * (1 + REPLACEMENTS_MAX) + [6]
@@ -234,6 +270,9 @@ def test_a_dry_run_says_what_it_could_not_check(payouts):
     payouts.tap.refused["command.check"] = NotFound("no method 'command.check' in this version")
     old = dry(payouts, source)
     assert bulk(payouts, source, *REPLACE)[1]["stopped"] == "at line 2: LEVEL_TOO_LOW"
+    options = ("--endpoints", payouts.endpoints, "--dry-run", "-otsv", "--results", str(payouts.folder / "results"))
+    assert "not checked: " in run("submit", "ledger", "credit", "--bulk", source, *options).stderr
+    assert ",unchecked," in (payouts.folder / "results").read_text()
     payouts.stop("n1")
     for (code, body), why in ((old, "older than 0.8.0"), (dry(payouts, source, "--timeout", "200ms"), "")):
         assert (code, *picked(body, "valid", "conflicts", "new", "replayed")) == (6, 1, 1, None, None)

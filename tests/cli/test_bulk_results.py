@@ -100,6 +100,13 @@ def test_rows_that_are_refused_keep_their_place_and_stay_refused(payouts, tmp_pa
     assert (counts(first), counts(second)) == ({"done": 1, "refused": 5}, {"replayed": 1, "refused": 5})
 
 
+def test_what_follows_invalid_csv_is_copied(payouts, tmp_path):
+    rest, results = ['q2,"ok"x,2', "q3,c,3"], tmp_path / "results.csv"
+    bulk(payouts, write(tmp_path / "in.csv", ["id,payee,cents", "q1,a,1", *rest]), "--results", str(results))
+    lines = results.read_text().splitlines()
+    assert (lines[3:], "invalid CSV" in lines[2]) == (rest, True)
+
+
 def test_empty_rows_keep_the_numbers_of_the_others(payouts, tmp_path):
     source = write(tmp_path / "in.csv", ["id,payee,cents", "", "g1,a,1", ",,", "id,payee,cents", "g2,a,2"])
     bulk(payouts, source, "--results", str(tmp_path / "results.csv"))

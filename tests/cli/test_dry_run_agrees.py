@@ -224,7 +224,7 @@ class Case:
                 kind = "replayed" if name in created else "new" if name == line["id"] else "replacing"
                 created.add(name)
             elif not said.isupper():
-                assert said == before[name].state, line
+                assert said == ("replaced" if before[name].replaced_by else before[name].state), line
                 kind = "replayed"
             # The real run spends an id on a value that does not fit. The dry run refuses the line under its own id.
             if real.kind == "misfit" and kind == "COMMAND_INVALID":

@@ -239,6 +239,28 @@ def test_sqlite_says_if_a_statement_writes_nothing_without_the_real_rows(lite):
     assert "depends on the database's rows" in try_values(lite, resource, "x").unchecked
 
 
+def test_sqlite_says_that_it_has_not_tried_the_update_of_an_upsert(lite):
+    sql = "INSERT INTO t VALUES (1, 0) ON CONFLICT DO UPDATE SET v = :v"
+    resource = lite.effect(sql, schema="CREATE TABLE t (k INTEGER PRIMARY KEY, v INTEGER) STRICT")
+    assert "depends on the database's rows" in try_values(lite, resource, "x").unchecked
+
+
+@pytest.mark.parametrize(
+    ("value", "is_tried"),
+    [
+        ("NULLIF(:v, '')::date + (now()::date - '2027-01-01'::date)", True),
+        ("NULLIF(trim(:v), '')::date", False),
+        ("COALESCE(NULLIF(:v, ''), '2027-01-01')::date", False),
+        ("(:v::text)::date", False),
+        ("to_date(trim(lower(:v)), 'YYYY')", False),
+    ],
+)
+def test_postgres_says_if_it_has_not_tried_a_conversion(pg, value, is_tried):
+    resource = pg.effect(f"INSERT INTO t VALUES ({value})", schema="CREATE TABLE t (v date)")
+    (misfit,), unchecked = try_values(pg, resource, "n/a")
+    assert (bool(misfit), "was not tried" in unchecked) == (is_tried, not is_tried)
+
+
 def test_sqlite_does_not_warn_of_text_that_it_has_not_stored(lite):
     resource = lite.effect(PUT, schema="CREATE TABLE t (v INTEGER)")
     with capture_logs() as logs:

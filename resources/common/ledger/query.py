@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ....base.token import FIRST_INCARNATION, FencingToken
-from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found
+from ....outbox.resource import ID_TAKEN, Answered, Attempt, AttemptOutcome, Found
 from ..errors import unavailable
 from ..outcomes import Known, doubt, replayed, waits
 from .records import StoredFence, check_fence, check_kept
@@ -40,9 +40,9 @@ def answer(
 
     The ledger may have dropped its records up to the position ``forgotten``.
     """
-    if known is not None and known.digest == attempt.digest:
-        return Answered(Found.APPLIED, known.result)
-    if known is not None or would_be_kept(claimed.incarnation, attempt.index, forgotten):
+    if known is not None:
+        return Answered(Found.APPLIED, known.result) if known.digest == attempt.digest else ID_TAKEN
+    if would_be_kept(claimed.incarnation, attempt.index, forgotten):
         return Answered(Found.NOT_APPLIED)
     return UNKNOWN
 

@@ -74,6 +74,12 @@ def redriven(script):
     script.write(Redrive("a", ""))
 
 
+def reused_then_forbidden(script):
+    attempt(script, "a", AttemptVerdict.FAILED, KEY_REUSED)
+    script.write(Redrive("a", ""))
+    attempt(script, "a", AttemptVerdict.FAILED, "HTTP 403")
+
+
 def redone(script):
     attempt(script, "a", AttemptVerdict.SUCCEEDED)
     script.amend(Losses(Lost.EFFECT, RESOURCE, LossStatus.OPEN, ["a"]))
@@ -96,6 +102,7 @@ def redone(script):
         (lambda script: attempt(script, "a", AttemptVerdict.FAILED, "LANE_SUPERSEDED: x"), "another command"),
         (lambda script: script.submit("a", resource="other"), "another resource"),
         (unanswered_then_dead, "may have been applied"),
+        (reused_then_forbidden, "another command"),
         (redriven, "not finished"),
         (redone, "had succeeded"),
     ],
@@ -148,6 +155,29 @@ def test_a_replacement_is_found_after_its_original_is_forgotten():
     script.write(Tick())
     assert "a" not in script.machine.commands
     assert [each.operation_id for each in generations_of(script.machine, "a")] == ["a~r1"]
+
+
+@pytest.mark.parametrize("archived", [False, True])
+def test_the_retention_of_an_original_starts_again_when_it_is_replaced(archived):
+    script = at_level(8)
+    for name in "ab":
+        attempt(script, name, AttemptVerdict.FAILED)
+    if archived:
+        archive(script, "b")
+    script.write(Retention(10 * SECOND_NS))
+    script.time_ns += 9 * SECOND_NS
+    script.amend(replacing("a"))
+    script.time_ns += 9 * SECOND_NS
+    script.write(Tick())
+    assert ("a" in script.machine.commands, "b" in script.machine.commands) == (True, False)
+
+
+def test_a_derived_id_that_looks_expired_changes_nothing():
+    script, name = at_level(8), "01012027-0001-7001-8001-000000001"
+    attempt(script, name, AttemptVerdict.FAILED)
+    script.machine.forgotten_ids_ns = 1 << 61
+    assert script.write(replacing(name)) == (f"{name}~r1",)
+    assert not replaced_by(script.machine.commands[name])
 
 
 def test_the_id_of_a_replacement():
