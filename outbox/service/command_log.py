@@ -15,6 +15,7 @@ from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from .. import failures
 from ..state.changes import Changes
+from ..state.codec import CANCEL
 from ..state.command_state import CommandState
 from ..state.follow_ups import origin_of
 from ..state.on_end import is_timer
@@ -39,7 +40,7 @@ class Lines(StrEnum):
 
     ALL = "all"
     SOME = "some"
-    """Every unsuccessful command, and successes up to a rate limit."""
+    """Every unsuccessful command. Successes, and commands that are cancelled together, only up to a rate limit."""
     UNSUCCESSFUL = "unsuccessful"
     NONE = "none"
 
@@ -66,16 +67,18 @@ class CommandLog(LoopObserver):
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
         self._allowed_at = now
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
+        together = {index for kind, commands, index in changes.changed if kind == CANCEL and len(commands) > 1}
         for command in changes.settled:
             success = command.state is succeeded or _is_cancelled_timer(command.state, command.resource, command.effect)
             if (success and unwanted) or command.rows[-1].index <= self._replayed_to:
                 continue
-            if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
+            is_routine = success or (command.state is CommandState.CANCELLED and command.rows[-1].index in together)
+            if (is_routine and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
                 self._left_out += 1
                 if self._left_out == 1:
                     self._report_skipped(now)
             else:
-                self._allowed -= success and limited
+                self._allowed -= is_routine and limited
                 self._keep(command)
         self._report_skipped(now)
 

@@ -24,7 +24,7 @@ from fencepost.outbox.service.command_log import (
     line_of,
 )
 from fencepost.outbox.state.changes import changes_of
-from fencepost.outbox.state.codec import Outcome, encode
+from fencepost.outbox.state.codec import Cancel, Many, Outcome, encode
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.record import CommandRecord, HistoryRow
 from fencepost.raft.core.entry import Entry, EntryKind
@@ -128,6 +128,17 @@ def test_many_log_lines_are_spread_over_loop_iterations_and_flushed_on_stop() ->
         assert 0 < len(events(logs)) < 200
         log.stopped()
     assert [line["id"] for line in events(logs)] == [f"op{number}" for number in range(200)]
+
+
+def test_commands_that_are_cancelled_together_are_rate_limited_unless_they_go_in_doubt() -> None:
+    loop, cancel = Loop(), Cancel("", TOKEN, False, "")
+    log = CommandLog(loop, Lines.SOME)
+    many = [*(ended(number, CommandState.CANCELLED) for number in range(2000)), ended(-1, CommandState.IN_DOUBT)]
+    with capture_logs() as logs:
+        log.commands_changed(changes_of([replace(END, data=encode(Many.of(cancel, [])))], [many]))
+        log.commands_changed(changes_of([replace(END, data=encode(cancel))], [[ended(-2, CommandState.CANCELLED)]]))
+        loop.turns()
+    assert [line["id"] for line in logs if "id" in line][LINES_AT_ONCE:] == ["op-1", "op-2"]
 
 
 @pytest.mark.parametrize("state", [CommandState.SUCCEEDED, CommandState.DEAD])
