@@ -40,7 +40,8 @@ class Lines(StrEnum):
 
     ALL = "all"
     SOME = "some"
-    """Every unsuccessful command. Successes, and commands that are cancelled together, only up to a rate limit."""
+    """Every unsuccessful command, and successes up to a rate limit. Beyond it, commands that are cancelled together
+    share a line."""
     UNSUCCESSFUL = "unsuccessful"
     NONE = "none"
 
@@ -67,19 +68,27 @@ class CommandLog(LoopObserver):
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
         self._allowed_at = now
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
-        together = {index for kind, commands, index in changes.changed if kind == CANCEL and len(commands) > 1}
+        together: dict[int, list[CommandRecord]] = {
+            index: [] for kind, commands, index in changes.changed if kind == CANCEL and len(commands) > 1
+        }
         for command in changes.settled:
             success = command.state is succeeded or _is_cancelled_timer(command.state, command.resource, command.effect)
             if (success and unwanted) or command.rows[-1].index <= self._replayed_to:
                 continue
             is_routine = success or (command.state is CommandState.CANCELLED and command.rows[-1].index in together)
-            if (is_routine and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
+            is_beyond_limit = is_routine and limited and self._allowed < 1
+            if is_beyond_limit and not success:
+                together[command.rows[-1].index].append(command)
+            elif is_beyond_limit or len(self._waiting) >= WAITING_MAX:
                 self._left_out += 1
                 if self._left_out == 1:
                     self._report_skipped(now)
             else:
                 self._allowed -= is_routine and limited
                 self._keep(command)
+        for commands in filter(None, together.values()):
+            ids, first = [each.operation_id for each in commands], commands[0]
+            _LOG.warning("commands_cancelled", resource=first.resource, error=first.error, ids=ids)
         self._report_skipped(now)
 
     def _keep(self, command: CommandRecord) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 
 from .codec import OPERATION_ID_BYTES_MAX
 
@@ -12,8 +11,10 @@ _REUSED = "~reused-"
 _GENERATIONS = {str(each): each for each in range(2, GENERATIONS_MAX + 1)}
 _TAG = "-8fe7-a90"
 """The version and variant of a UUIDv8, and 20 bits that tell a derived id from the application's own UUIDs."""
-_UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-_REPLACEMENT = re.compile(r"(.+)~r([1-9][0-9]{0,2})", re.DOTALL)
+_DIGITS_TO_ZERO = str.maketrans(dict.fromkeys("0123456789abcdefABCDEF", "0"))
+_NIL_UUID = "00000000-0000-0000-0000-000000000000"
+_REPLACED = "~r"
+_REPLACEMENTS = {str(each): each for each in range(1, 100)}
 
 
 def derived_id(*parts: str) -> str:
@@ -48,9 +49,10 @@ def replacement_id(operation_id: str) -> str:
 
     A UUID is followed by another UUID, because a column or a provider may accept nothing else.
     """
-    if _UUID.fullmatch(operation_id):
+    if operation_id.translate(_DIGITS_TO_ZERO) == _NIL_UUID:
         digits = hashlib.blake2b(operation_id.encode(), digest_size=15, person=b"replacement").hexdigest()
         return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}"
-    earlier = _REPLACEMENT.fullmatch(operation_id)
-    successor = f"{earlier[1]}~r{int(earlier[2]) + 1}" if earlier else f"{operation_id}~r1"
+    original, _, number = operation_id.rpartition(_REPLACED)
+    is_replacement = original and number in _REPLACEMENTS
+    successor = f"{original}{_REPLACED}{_REPLACEMENTS[number] + 1}" if is_replacement else f"{operation_id}{_REPLACED}1"
     return successor if operation_id and len(successor.encode(errors="replace")) <= OPERATION_ID_BYTES_MAX else ""

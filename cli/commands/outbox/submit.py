@@ -80,7 +80,6 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str:
         'fencepost submit ledger credit \'{"account": "alice", "cents": 250}\' --id order-1001 --lane alice',
         "fencepost submit deliveries store --bulk @webhooks.jsonl --id-field delivery "
         "--lane-field payload.repository.full_name",
-        "fencepost submit bank pay --bulk @payouts.csv --map id=Reference --map 'payee=Payee Name' --results paid.csv",
     ),
     help=HELP,
 )

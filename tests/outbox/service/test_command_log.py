@@ -130,7 +130,7 @@ def test_many_log_lines_are_spread_over_loop_iterations_and_flushed_on_stop() ->
     assert [line["id"] for line in events(logs)] == [f"op{number}" for number in range(200)]
 
 
-def test_commands_that_are_cancelled_together_are_rate_limited_unless_they_go_in_doubt() -> None:
+def test_commands_that_are_cancelled_together_share_a_line_beyond_the_limit_unless_they_go_in_doubt() -> None:
     loop, cancel = Loop(), Cancel("", TOKEN, False, "")
     log = CommandLog(loop, Lines.SOME)
     many = [*(ended(number, CommandState.CANCELLED) for number in range(2000)), ended(-1, CommandState.IN_DOUBT)]
@@ -139,6 +139,7 @@ def test_commands_that_are_cancelled_together_are_rate_limited_unless_they_go_in
         log.commands_changed(changes_of([replace(END, data=encode(cancel))], [[ended(-2, CommandState.CANCELLED)]]))
         loop.turns()
     assert [line["id"] for line in logs if "id" in line][LINES_AT_ONCE:] == ["op-1", "op-2"]
+    assert [line["ids"] for line in logs if "ids" in line] == [[each.operation_id for each in many[LINES_AT_ONCE:-1]]]
 
 
 @pytest.mark.parametrize("state", [CommandState.SUCCEEDED, CommandState.DEAD])
