@@ -33,7 +33,8 @@ class Audit:
         self._submitted: defaultdict[Caller, defaultdict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
         self._counted: Counter[tuple[Caller, str, str]] = Counter()
 
-    def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str) -> None:
+    def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str, reply: Any = None) -> None:
+        """A request about many commands is logged with the outcome that its ``reply`` gives for each."""
         shown = {
             name: without_tokens(str(parameters[name])[:_VALUE_CHARACTERS])
             for name in _PARAMETERS
@@ -43,9 +44,15 @@ class Audit:
         if not ids or not isinstance(ids, list):
             _line(caller, method, outcome, parameters=shown)
             return
-        named = [without_tokens(str(each)[:_VALUE_CHARACTERS]) for each in ids[:IDS_MAX]]
-        for start in range(0, len(named), IDS_PER_LINE):
-            _line(caller, method, outcome, parameters=shown, ids=named[start : start + IDS_PER_LINE])
+        by_outcome = {outcome: ids[:IDS_MAX]}
+        if reply and "decisions" in reply:
+            by_outcome[outcome] = [each["id"] for each in reply["decisions"]]
+            for error in reply["errors"]:
+                by_outcome.setdefault(error["code"], []).append(error["id"])
+        for ending, concerned in by_outcome.items():
+            named = [without_tokens(str(each)[:_VALUE_CHARACTERS]) for each in concerned]
+            for start in range(0, len(named), IDS_PER_LINE):
+                _line(caller, method, ending, parameters=shown, ids=named[start : start + IDS_PER_LINE])
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
         """The operation ids, by resource, that the next audit lines will list for ``caller``. Append new ids here."""

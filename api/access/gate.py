@@ -301,7 +301,7 @@ class Authorized:
         self._count(method)
         return self._principal.denied(right, method)
 
-    def _count(self, method: str, code: str = PermissionDenied.code) -> None:
+    def _count(self, method: str, code: str = PermissionDenied.code, _reply: Any = None) -> None:
         """Count a call if it ended in a denial."""
         if code == PermissionDenied.code:
             self._gate.refusals[code] += 1
@@ -320,10 +320,10 @@ def _refusal(request_id: int, error: FencepostError) -> Answer:
 class _Intercepted:
     """Wraps the connection for one call.
 
-    The reply is filtered by ``view``, and ``ended`` is called with "ok" or the error code.
+    The reply is filtered by ``view``, and ``ended`` is called with "ok" and the reply, or with the error code.
     """
 
-    def __init__(self, connection: Connection, view: View | None, ended: Callable[[str], None]) -> None:
+    def __init__(self, connection: Connection, view: View | None, ended: Callable[[str, Any], None]) -> None:
         self._connection = connection
         self._view = view
         self._ended = ended
@@ -337,10 +337,10 @@ class _Intercepted:
         except FencepostError as error:
             self.reply_error(request_id, error)
         else:
-            self._ended("ok")
+            self._ended("ok", body)
             self._connection.reply(request_id, body)
 
     def reply_error(self, request_id: int, error: FencepostError) -> None:
         if not isinstance(error, NotLeader):  # After NotLeader the client retries on the leader, which audits the call.
-            self._ended(error.code)
+            self._ended(error.code, None)
         self._connection.reply_error(request_id, error)

@@ -38,11 +38,15 @@ class CancelFinisher(LoopObserver):
         self._cancel = cancel
         self._watched: set[int] = set()
         """The selections for which a step is scheduled or a request is running, by the index of their entry."""
+        self._last_pass: set[int] = set()
+        """Those of which only scheduled commands are left. These are cancelled last, because one that still waits
+        proves that no earlier leader has executed the commands behind it."""
 
     def before_turn_ends(self, now: int) -> None:
         if self._machine.cancelling and self._is_acting():
             for begun_at in sorted(self._machine.cancelling.keys() - self._watched):
                 self._watched.add(begun_at)
+                self._last_pass.discard(begun_at)
                 self._later(0, begun_at, self._machine.cancelling[begun_at].bounds[0] - 1, is_ours=False)
 
     def _later(self, seconds: float, begun_at: int, done: int, *, is_ours: bool, seen: int = 0) -> None:
@@ -56,10 +60,16 @@ class CancelFinisher(LoopObserver):
             return
         visited = list(islice(self._machine.by_index.beyond(done, 1), VISITED_PER_STEP))
         selected = (each for each in visited if is_selected(each, begun_at, selection))
+        if begun_at not in self._last_pass:
+            selected = (each for each in selected if not each.not_before_ns)
         left = list(islice(filter(self._is_left, selected), IDS_MAX))
         if not left and visited and visited[-1].index < selection.bounds[-1]:
             self._later(0, begun_at, visited[-1].index, is_ours=is_ours)
+        elif not left and begun_at not in self._last_pass:
+            self._last_pass.add(begun_at)
+            self._later(0, begun_at, selection.bounds[0] - 1, is_ours=is_ours)
         elif not left:
+            self._last_pass.discard(begun_at)
             self._end(begun_at)
         elif (first := left[0].index) == seen and is_ours:  # The request has failed, so pause before it is repeated.
             self._later(PATIENCE_S, begun_at, first - 1, is_ours=True)

@@ -291,7 +291,21 @@ def test_the_audit_names_every_id_of_a_request_about_many_commands(world):
         Caller(world, world.leader(), "read", "submit").call("command.cancel_many", ids=ids).code == "PERMISSION_DENIED"
     )
     Caller(world, world.active_leader(), "operate").call("command.cancel_many", ids=ids)
-    assert [name for each in world.logged("audit") if each["outcome"] == "ok" for name in each["ids"]] == ids
+    lines = [each for each in world.logged("audit") if "ids" in each]
+    assert [(each["outcome"], name) for each in lines for name in each["ids"]] == [("NOT_FOUND", name) for name in ids]
+
+
+def test_the_audit_calls_only_those_commands_ok_that_were_changed(world):
+    leader = world.active_leader()
+    world.reply(leader, "resource.pause", name="ledger")
+    world.submit(leader, "waits")
+    world.until(lambda: leader.record("waits"))
+    operator = Caller(world, leader, "operate")
+    operator.call("command.redrive_many", ids=["waits", "skipped"])
+    operator.call("command.cancel_many", ids=["unknown", "waits"])
+    assert [(each["outcome"], each["ids"]) for each in world.logged("audit") if "ids" in each] == [
+        *(("WRONG_STATE", ["waits"]), ("ok", ["waits"]), ("NOT_FOUND", ["unknown"])),
+    ]
 
 
 def test_token_requests_are_validated_and_idempotent(world, monkeypatch):

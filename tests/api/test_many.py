@@ -11,8 +11,9 @@ from fencepost.api.handlers.joint_call import BYTES_PER_ENTRY, COMMANDS_PER_ENTR
 from fencepost.api.many import IDS_MAX, RANGES_MAX, SELECTIONS_MAX, bounds_of
 from fencepost.outbox.dispatch.choosing.queue import EXAMINED_MAX
 from fencepost.outbox.dispatch.policy import RetryPolicy
-from fencepost.outbox.requests import Wait
+from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.command_state import CommandState
 
 from ..outbox.dispatch.operator_requests_helpers import executed, failing, unanswered
@@ -128,6 +129,20 @@ def test_a_new_leader_starts_no_selected_command_and_asks_its_resource_before_it
         assert {name for name, _ in new.resource.asked} == set(selected)
         assert {row.state for name in selected for row in new.machine.commands[name].rows} == {"committed", "cancelled"}
         assert not request or answers(world.connection.replies[request]) == dict.fromkeys(selected, "cancelled")
+
+
+def test_the_leader_cancels_a_scheduled_command_after_those_that_it_has_kept_from_running():
+    with World(ResourceSpec(guarantee=Guarantee.FENCED)) as world:
+        old = world.active_leader()
+        head = Command("head", "ledger", "credit", "k", b"{}", old.loop.cluster_time_ns() + 3600 * 10**9)
+        old.process.loop.call_soon(old.service.submit, world.connection, [SubmitRequest(900, 1, encode(head))])
+        names = ["head", *waiting(world, 3, lane="k")]
+        world.settle_log()
+        world.kill(old.name)
+        new = world.active_leader()
+        begun(world, new, names)
+        world.until(lambda: not new.machine.cancelling)
+        assert [[row.state for row in new.record(name).rows] for name in names] == [["committed", "cancelled"]] * 4
 
 
 def test_a_selection_is_validated_and_limited():

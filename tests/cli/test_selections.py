@@ -104,6 +104,21 @@ def test_a_selection_of_many_ranges_is_stopped_from_the_ends_of_its_lanes_before
 
 
 @pytest.mark.slow
+def test_scheduled_commands_are_cancelled_last(fresh):
+    fresh.add("committed", "a1")
+    fresh.client.submit(Command("a2", "bank", "pay", "a", {}), wait=Wait.COMMITTED)
+    assert run("command", "cancel", "--all", "--yes", "--endpoints", fresh.endpoints).exit_code == 0
+    assert [each["ids"] for each in fresh.tap.sent("command.cancel_many")] == [["a2"], ["a1"]]
+
+
+def test_below_level_8_the_lanes_are_served_side_by_side(fresh):
+    report_level_7(fresh)
+    fresh.add("committed", "a1", "a2", "b1")
+    fresh.tap.refused["command.cancel"] = OutcomeUnknown("no answer")
+    run("command", "cancel", "--all", "--yes", "--endpoints", fresh.endpoints)
+    assert {each["id"] for each in fresh.tap.sent("command.cancel")} == {"a2", "b1"}
+
+
 def test_a_cancellation_that_has_begun_says_that_the_cluster_finishes_it(fresh):
     fresh.add("committed", "a1", "a2")
     fresh.tap.refused["command.cancel_many"] = Busy("too much")

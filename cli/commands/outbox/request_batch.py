@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,6 +19,8 @@ from ....transport.client.api import Client
 
 CANCELS_AT_ONCE = 2
 """The requests that are under way together once the selection is stopped, and their order no longer matters."""
+CONCURRENT_LANES = 16
+"""Below feature level 8 each command needs a request of its own, and each lane needs them in order."""
 _SKIPPED = {"did": "skipped", "definite": True, "error": None}
 _UNKNOWN = {"did": "unknown", "definite": False, "state": None}
 _REQUESTED = {"did": "requested", "definite": False, "state": None}
@@ -48,13 +50,27 @@ class RequestBatch:
 
     async def run(self, client: Client) -> None:
         rows, is_cancel = self._rows, isinstance(self._request, CancelMany)
-        if is_cancel and self._is_joint:
+        if not self._is_joint:
+            lanes: dict[object, deque[CommandSummary]] = {}
+            for row in _last_first(rows) if is_cancel else rows:
+                lanes.setdefault((row.resource, row.lane) if row.lane else row.id, deque()).append(row)
+            await self._send_queues(client, lanes.values(), CONCURRENT_LANES)
+        elif is_cancel:
             await self._begin_cancel(client)
-        left = deque(_last_first(rows) if is_cancel and not self._is_joint else rows)
-        async with asyncio.TaskGroup() as senders:
-            for _ in range(CANCELS_AT_ONCE if self.cluster_goes_on else 1):
-                senders.create_task(self._send_all(client, left))
-        self.cluster_goes_on &= self._stopped
+            # A scheduled command goes last. While it waits, it proves that those behind it have not been executed.
+            for is_scheduled in (False, True):
+                left = deque(row for row in rows if bool(row.not_before_ns) is is_scheduled)
+                await self._send_queues(client, [left] * CANCELS_AT_ONCE, CANCELS_AT_ONCE)
+            self.cluster_goes_on &= self._stopped
+        else:
+            await self._send_all(client, deque(rows))
+
+    async def _send_queues(self, client: Client, queues: Iterable[deque[CommandSummary]], at_once: int) -> None:
+        async def work(shared: Iterator[deque[CommandSummary]]) -> None:
+            for queue in shared:
+                await self._send_all(client, queue)
+
+        await asyncio.gather(*map(work, [iter(queues)] * at_once))
 
     async def _send_all(self, client: Client, left: deque[CommandSummary]) -> None:
         size = IDS_MAX

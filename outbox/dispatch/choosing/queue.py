@@ -238,7 +238,7 @@ class DispatchQueue:
         lane = self._lanes.get(command.lane)
         if lane is not None and _is_still_in(lane, command):
             # The command became dead while it waited in a blocked lane, so it is still queued at its old position.
-            self._lanes[command.lane] = deque(each for each in lane if each is not command)
+            lane.remove(command)
         if command.lane in self._blocked_lanes:
             self._blocked_lanes.discard(command.lane)
             self._enter_lane(command.lane)
