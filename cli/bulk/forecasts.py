@@ -45,6 +45,8 @@ class Forecaster:
         try:
             forecasts = iter(await self._ask([row.command for row in valid]))
         except FencepostError as error:
+            if isinstance(error, NotFound):
+                error.message = f"the ids of a results file cannot be checked: {_reason(error)}"
             return [row if isinstance(row, Refusal) else _refusal(row, error) for row in rows]
         return [row if isinstance(row, Refusal) else self._with(row, next(forecasts)) for row in rows]
 

@@ -74,13 +74,8 @@ class _Bulk:
         options: dict[str, Any],
         stack: ExitStack,
     ) -> None:
-        self._session, self._resource, self._effect, self._options, self._stack = (
-            session,
-            resource,
-            effect,
-            options,
-            stack,
-        )
+        self._session, self._options, self._stack = session, options, stack
+        self._resource, self._effect = resource, effect
         self._warn, self._timeout_s = session.render.warning, session.settings.timeout_s(CLIENT_TIMEOUT_S)
         self.summary = Summary(stop_on_error=options["stop_on_error"])
         self._has_begun, self._is_file = False, is_regular_file(stream)

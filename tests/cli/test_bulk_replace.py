@@ -273,6 +273,7 @@ def test_a_dry_run_says_what_it_could_not_check(payouts):
     options = ("--endpoints", payouts.endpoints, "--dry-run", "-otsv", "--results", str(payouts.folder / "results"))
     assert "not checked: " in run("submit", "ledger", "credit", "--bulk", source, *options).stderr
     assert ",unchecked," in (payouts.folder / "results").read_text()
+    assert "older than 0.8.0" in bulk(payouts, f"@{payouts.folder / 'results'}")[1]["problems"][0]["message"]
     payouts.stop("n1")
     for (code, body), why in ((old, "older than 0.8.0"), (dry(payouts, source, "--timeout", "200ms"), "")):
         assert (code, *picked(body, "valid", "conflicts", "new", "replayed")) == (6, 1, 1, None, None)

@@ -6,6 +6,7 @@ import io
 import json
 import re
 import signal
+import tempfile
 from contextlib import ExitStack
 
 import pytest
@@ -15,6 +16,7 @@ from fencepost.cli.bulk.fields import likeliest
 from fencepost.cli.bulk.formats import records
 from fencepost.cli.bulk.layout import RESULT_COLUMNS, Layout
 from fencepost.cli.bulk.results import CELL_CHARACTERS_MAX, Results
+from fencepost.cli.bulk.scratch import scratch_database
 from fencepost.cli.bulk.summary import Ending, Fate, Status
 
 from .bulk_helpers import PAYOUTS, bulk, counts, write
@@ -238,6 +240,13 @@ def test_nothing_that_is_added_can_become_a_formula(tmp_path, delimiter):
 def test_a_character_that_the_encoding_lacks_is_escaped(tmp_path):
     found = written(tmp_path, [Status("failed", "", "Zoë, Łódź")], "cp1252").read_text("cp1252")
     assert found.endswith(';"Zoë, \\u0141ód\\u017a"\n')
+
+
+def test_without_a_temporary_directory_the_rows_wait_in_memory(monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    monkeypatch.setattr(tempfile, "_candidate_tempdir_list", list)
+    with ExitStack() as stack:
+        assert scratch_database("", stack).execute("PRAGMA temp_store").fetchone() == (2,)
 
 
 def test_rows_are_sorted_and_a_long_result_is_cut(tmp_path):
