@@ -22,7 +22,8 @@ from .scratch import scratch_database
 from .target import Target
 
 _BYTES_MAX = 2 << 20
-_MAY_HAVE_EFFECT = {*CommandState, "replaced"} - {CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED}
+_WITHOUT_EFFECT = {CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED}
+_MAY_HAVE_EFFECT = {*CommandState, "accepted", "replaced"} - _WITHOUT_EFFECT
 
 
 class Forecaster:

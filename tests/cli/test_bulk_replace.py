@@ -96,12 +96,16 @@ def test_an_outdated_file_does_not_undo_a_correction_that_has_failed(payouts):
     assert decode(entry.data).incarnation == 1
 
 
-@pytest.mark.parametrize("corrections", [["a,x,1"], ["a,x,-2", "a,x,2"], ["a,x,-2"]])
+@pytest.mark.parametrize("corrections", [["a,x,1"], ["a,x,-2", "a,x,2"], ["a,x,-2"], ["a,x,-1"]])
 def test_an_original_is_not_redriven_if_a_restore_has_lost_its_executed_replacement(tmp_path, corrections):
     with Cluster(tmp_path, definitions=PAYOUTS) as cluster:
         bulk(cluster, file_of(cluster, "a,x,-1"))
         cluster.client.backup(tmp_path / "backup")
+        if corrections == ["a,x,-1"]:  # The row is unchanged, and the cause of its failure has gone.
+            with closing(sqlite3.connect(tmp_path / "ledger.db")) as database:
+                database.executescript("DROP TABLE payouts; CREATE TABLE payouts(operation, payee, cents)")
         is_paid = [bulk(cluster, file_of(cluster, row), *REPLACE)[0] for row in corrections][-1] == 0
+        assert is_paid == (corrections != ["a,x,-2"])
         cluster.stop("n1")
         (tmp_path / "n1").rename(tmp_path / "lost")
         assert run("snapshot", "restore", str(tmp_path / "backup"), str(tmp_path / "n1")).exit_code == 0
@@ -115,9 +119,11 @@ def test_an_original_is_not_redriven_if_a_restore_has_lost_its_executed_replacem
         assert (f"has executed its replacement 'a~r{len(corrections)}'" in result.stderr) == is_paid
 
 
-def test_a_results_file_whose_ids_have_changed_pays_nothing_again(payouts):
+@pytest.mark.parametrize("wait", ["accepted", "committed", "done"])
+def test_a_results_file_whose_ids_have_changed_pays_nothing_again(payouts, wait):
     results, edited = payouts.folder / "results.csv", payouts.folder / "edited.csv"
-    bulk(payouts, file_of(payouts, "007,x,1", "008,x,-2"), "--results", str(results))
+    bulk(payouts, file_of(payouts, "007,x,1", "008,x,-2"), "--results", str(results), "--wait", wait)
+    payouts.wait_for("007", "succeeded")
     edited.write_text(results.read_text().replace("00", "").replace("-2", "2"))
     for code, body in (dry(payouts, f"@{edited}"), bulk(payouts, f"@{edited}"), bulk(payouts, f"@{edited}", *REPLACE)):
         assert (code, body["stopped"]) == (2, "at line 2: COMMAND_INVALID")
@@ -245,7 +251,8 @@ def test_both_runs_agree_on_a_payload_that_was_stored_rounded_and_on_one_that_is
 
 def test_the_first_of_two_rows_with_one_id_wins_even_if_it_waits_for_its_lane(payouts):
     source = file_of(payouts, "a,x,1", "b,x,2", "c,x,3", "c,y,999")
-    for _, body in (dry(payouts, source, "--lane-field", "payee"), bulk(payouts, source, "--lane-field", "payee")):
+    options = ("--lane-field", "payee", "--stop-on-error")  # Each row then waits for the commit of the previous one.
+    for _, body in (dry(payouts, source, *options), bulk(payouts, source, *options)):
         assert [each["line"] for each in body["problems"]] == [5]
     assert paid(payouts) == [("a", 1), ("b", 2), ("c", 3)]
 

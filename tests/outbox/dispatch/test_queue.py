@@ -154,8 +154,10 @@ def test_commands_that_are_redriven_together_leave_their_old_places_in_a_blocked
         placings = sorted({each.index, each.lane_position, position})
         each.rows = [HistoryRow(index, 0, CommandState.COMMITTED, 0, None, "") for index in placings]
         each.lane_position = position
+    lane = queue._lanes["k"]
     for each in redrives:
         queue.redriven(each)
+    assert queue._lanes["k"] is lane, "copying a long lane for each redrive stalls the leader"
     head.state = CommandState.SUCCEEDED
     queue.changed(head)
     assert taken(queue) == [5, 4, 1, 3]

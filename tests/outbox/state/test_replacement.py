@@ -19,13 +19,16 @@ from fencepost.outbox.state.codec import (
     Retention,
     Tick,
     encode,
+    with_receipt,
 )
 from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.outbox.state.receipt import RECEIPT_BYTES
 from fencepost.outbox.state.related_ids import replacement_id
 from fencepost.outbox.state.replacement import NotReplaced, Replaced, decode_replace, generations_of
 from fencepost.outbox.state.revival import KEY_REUSED, STORED_ANSWER, replaced_by
 from fencepost.outbox.state.transitions import AttemptVerdict
+from fencepost.raft.core.entry import Entry, EntryKind
 
 from .ended_helpers import archive, at_level, attempt, restored
 from .script import RESOURCE, SECOND_NS
@@ -114,6 +117,15 @@ def test_a_command_that_may_have_an_effect_is_never_replaced(prepare, why):
     assert type(result) is NotReplaced
     assert why in result.why
     assert "a~r1" not in script.machine.commands
+
+
+def test_a_command_from_a_source_is_not_replaced():
+    script = at_level(8)
+    data = with_receipt(encode(Command("a", RESOURCE, "credit", "", b"{}")), bytes(RECEIPT_BYTES), 1000)
+    script.index += 1
+    script.machine.apply(Entry(script.index, script.term, EntryKind.OUTBOX, script.time_ns, data))
+    attempt(script, "a", AttemptVerdict.FAILED)
+    assert script.write(replacing("a")).why == "it was not submitted by a client"
 
 
 def test_a_failure_from_before_a_restore_is_not_replaced():
