@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from ..base.principal import OPERATE, READ
 from ..base.replies import Int64
-from ..outbox.health.facts import ChangedResult, Rewrite
+from ..outbox.health.facts import ChangedResult, Overruled, Rewrite
 from ..raft.reports import Consistency
 from .method import Query, QueryReply, Timed, method
 from .status import MachineVersion
@@ -50,6 +50,7 @@ class MachineFindings(Struct):
     """`abandoned` has the latest of the `abandoned_count` proposals. `split` is empty unless the replicas are split.
 
     `changed_results` has the members whose replay of the log has given other results than the first ones.
+    `overruled` has those that have given way without a majority of confirmed states against them.
     """
 
     abandoned: list[AbandonedEntry]
@@ -57,6 +58,7 @@ class MachineFindings(Struct):
     failed_migration: AbandonedEntry | None
     split: str
     changed_results: dict[str, ChangedResult] = {}
+    overruled: dict[str, Overruled] = {}
 
 
 class Comparison(Struct):
@@ -68,6 +70,8 @@ class Comparison(Struct):
 
 
 class MachineStatus(QueryReply):
+    """While the replicas are split, `differences` says in sentences how their states differ."""
+
     cluster_id: str
     admitted: AdmittedProgram | None
     versions: MachineVersion
@@ -75,6 +79,7 @@ class MachineStatus(QueryReply):
     findings: MachineFindings
     comparison: Comparison | None
     shrink_index: Int64 = 0
+    differences: tuple[str, ...] = ()
 
 
 @method("machine.status", READ, Consistency.STALE, while_cut_off=True)
@@ -84,7 +89,11 @@ class GetMachine(Query[MachineStatus]):
 
 @method("machine.dismiss", OPERATE, audited=True, writes=True, while_stalled=True)
 class DismissFindings(Timed[MachineFindings]):
-    """End the findings that the reply lists. A failed migration is tried again, and split replicas are compared."""
+    """End the findings that the reply lists. A failed migration is tried again.
+
+    A split ends only if a majority has the same rows. Otherwise it is left out of the reply, and if nothing else is
+    there to dismiss, the call fails with `WRONG_STATE`.
+    """
 
 
 class VersionAllowed(Struct):
@@ -102,10 +111,15 @@ class UpgradeMachine(Timed[VersionAllowed]):
 
 
 class StateKept(Struct):
-    """The members in `replaced` discard their states, and take a copy of that of `node`."""
+    """The members in `replaced` discard their states, and take a copy of that of `node`.
+
+    `differences` says how the states differ, and `loss` which acknowledged proposals that of `node` lacks.
+    """
 
     node: str
     replaced: list[str]
+    differences: tuple[str, ...] = ()
+    loss: str = ""
 
 
 @method("machine.keep", OPERATE, audited=True, writes=True, idempotent=False, while_stalled=True)

@@ -79,8 +79,8 @@ from .embedding.hosts.missing import ProposalGuard
 from .embedding.id_window import IdWindow
 from .embedding.proposal_calls import ProposalCalls
 from .embedding.replays.watch import ReplayWatch
-from .embedding.verdicts.court import Court
 from .embedding.verdicts.operator import MachineCalls
+from .embedding.verdicts.wiring import Verdicts
 from .health import HealthMonitor
 from .history import HistoryKeeper
 from .instances import InstanceRecorder
@@ -244,8 +244,8 @@ class WiredNode:
         )
         loop.observe(self.sources)
         site = Site(loop, directory, self.snapshot_store, ports.runner)
-        court = self.court = (
-            Court(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
+        verdicts = self.verdicts = (
+            Verdicts(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
         )
         nodes = self._nodes = NodeWatch(loop, self.transport, self._own_facts, settings.stall_after_ns)
         loop.listen(NodeReport, nodes.heard)
@@ -273,7 +273,7 @@ class WiredNode:
             cluster_id=directory.cluster_id,
             admission=self.service.admission,
             nodes=nodes,
-            court=court,
+            verdicts=verdicts,
             stall_after_ns=settings.stall_after_ns,
             amend=self.drill.amend,
         )
@@ -283,8 +283,8 @@ class WiredNode:
         listeners = (self.service, self.effects, self.command_counts, self.health.progress, log)
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
-        if court is not None:
-            court.start(older.cluster_entries if older else (), self.machine.take)
+        if verdicts is not None:
+            verdicts.start(older.cluster_entries if older else (), self.machine.take)
         if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
             calls = self._admits, self.levels.require, self.effects.delivered
             target.deliveries = Deliveries(loop, self.machine, self._writes.applier, *calls)
@@ -295,19 +295,21 @@ class WiredNode:
         facts.rivals = self.history.history.rivals()
         facts.rewrite = self.staging.host.rewrite if self.staging else None
         facts.changed_result = self.replays.difference if self.replays else None
+        if self.verdicts is not None:
+            self.verdicts.checker.add_to(facts)
         self.priorities.add_to(facts)
         return facts
 
     def _gives_way(self, outvoted: Mismatch) -> bool:
         """A restart rebuilds every other state, but not the files of a machine on disk."""
-        if not (self.court and self.staging and self.staging.keeps_files and outvoted.kind == EntryKind.EMBEDDED):
+        if not (self.verdicts and self.staging and self.staging.keeps_files and outvoted.kind == EntryKind.EMBEDDED):
             return False
         difference = f"its digest after entry {outvoted.index} is not that of {', '.join(outvoted.holders)}"
-        self.court.witness.give_way(outvoted.index, difference)
+        self.verdicts.checker.outvoted(outvoted.index, difference)
         return True
 
     def _admits(self, proposal: bytes) -> bool:
-        return self._guard.admits(proposal) and (self.court is None or self.court.gate.admits(proposal))
+        return self._guard.admits(proposal) and (self.verdicts is None or self.verdicts.admits(proposal))
 
     @property
     def resources(self) -> dict[str, Resource]:
@@ -371,7 +373,7 @@ class WiredNode:
             configuration=ports.configuration_status,
             history=self.history.status,
             state_machine=self.identity.has_machine,
-            machine_version=lambda: self.court.gate.status() if self.court else None,
+            machine_version=lambda: self.verdicts.gate.status() if self.verdicts else None,
             stuck_queries=lambda: self._on_disk.reads.stuck if self._on_disk else [],
             short_retention=self.id_window.shortfall,
             links=self._links,
@@ -435,7 +437,7 @@ class WiredNode:
             ProposalCalls(loop, ports.proposals, lambda: self._guard, lambda: self.levels.level, address),
             MachineCalls(
                 loop,
-                lambda: self.court,
+                lambda: self.verdicts,
                 self.levels,
                 address,
                 self.identity.cluster_id,
@@ -530,7 +532,7 @@ class WiredNode:
             was_running, wait_s = is_running, RECORD_S
         self.service.stop_admitting()
         await self.sources.stamp_before_stop()
-        if self.court is not None:
-            await self.court.before_stop()
+        if self.verdicts is not None:
+            await self.verdicts.before_stop()
         if self.raft.configuration.voters != (self.identity.node_id,):
             await self.handover.hand_over(HAND_OVER_TIMEOUT_S)

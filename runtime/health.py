@@ -26,7 +26,7 @@ from ..outbox.status import Finding, Severity
 from ..raft.core.events import RoleChange
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
-from .embedding.verdicts.court import Court
+from .embedding.verdicts.wiring import Verdicts
 from .node_watch import NodeWatch
 from .sources.coordinator import SourceCoordinator
 
@@ -57,7 +57,7 @@ class HealthMonitor(LoopObserver):
         cluster_id: str,
         admission: Admission,
         nodes: NodeWatch,
-        court: Court | None,
+        verdicts: Verdicts | None,
         stall_after_ns: int,
         amend: Callable[[list[Finding]], list[Finding]],
     ) -> None:
@@ -69,7 +69,7 @@ class HealthMonitor(LoopObserver):
         self._sources = sources
         self._history = history
         self._strangers = strangers
-        self._court = court
+        self._verdicts = verdicts
         self._admission = admission
         self._nodes = nodes
         self._cluster_id = cluster_id
@@ -133,10 +133,10 @@ class HealthMonitor(LoopObserver):
             strangers=sorted(self._strangers()),
         )
         self._nodes.add_to(facts)
-        if (court := self._court) is not None:
-            facts.stalled_nodes = {node: report.reason for node, report in sorted(court.stalls.reports().items())}
-            facts.stranded = court.stranded()
-            facts.machine, facts.machine_version = court.docket.record, court.gate.version
+        if (verdicts := self._verdicts) is not None:
+            facts.stalled_nodes = {node: report.reason for node, report in sorted(verdicts.stalls.reports().items())}
+            facts.stranded = verdicts.stranded()
+            facts.machine, facts.machine_version = verdicts.lookahead.record, verdicts.gate.version
         return facts
 
     def _resource(self, name: str, now_ns: int) -> ResourceFacts:

@@ -166,6 +166,32 @@ class ChangedResult(Struct, frozen=True):
     change: str
 
 
+class Overruled(Struct, frozen=True):
+    """A node has given way at this entry, although no majority without unconfirmed copies was against it."""
+
+    entry: Int64
+    reason: str
+
+
+class Drift(Struct, frozen=True):
+    """How a node's outcomes compare with those that callers were told while the replicas were split.
+
+    Among the entries from ``since`` up to ``through``, at least ``count`` had another outcome, from ``first`` on.
+    """
+
+    since: int = 0
+    through: int = 0
+    count: int = 0
+    first: int = 0
+
+
+class Tables(Struct, frozen=True):
+    """A hash of each table of a split replica, from the scan that began at ``index``. The schema's name is empty."""
+
+    index: int
+    hashes: dict[str, int]
+
+
 class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     """What a node says of itself. Nodes send this to each other as a map, so the field names are part of the format."""
 
@@ -190,6 +216,9 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     expires_soon: bool = False
     rewrite: Rewrite | None = None
     changed_result: ChangedResult | None = None
+    overruled: Overruled | None = None
+    drift: Drift | None = None
+    tables: Tables | None = None
     rivals: dict[str, str] = {}
     """The nodes of a second cluster of this id that dial this node, each with the reason."""
     priority: int = 0

@@ -16,6 +16,8 @@ EXPLAIN_REPLAY = "fencepost explain STATE_DIVERGED"
 AFTER_CHANGED_RESULT = (
     f"go back to the release that gave the first results (see {EXPLAIN_REPLAY}), or accept the new ones:  {_DISMISS}"
 )
+AFTER_OVERRULED = f"check that the cluster's rows are right, and correct them with proposals; then:  {_DISMISS}"
+AFTER_SPLIT = "make apply deterministic, then choose a state:  fencepost machine keep NODE --dry-run"
 
 
 def of_machine(facts: Facts) -> Iterator[Finding]:
@@ -32,7 +34,7 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
         yield found("migration-failed", message, AFTER_FAILED_MIGRATION)
     if record.split:
         message = f"the replicas differ, and are no longer compared: {record.split}"
-        yield found("split", message, "make apply deterministic, then choose a state:  fencepost machine keep NODE")
+        yield found("split", message, AFTER_SPLIT)
 
 
 def remedy_for_stall(facts: Facts) -> str:

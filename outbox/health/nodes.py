@@ -15,7 +15,7 @@ from ...base.settings import format_duration
 from ...raft.reports import Clocks
 from ..status import Finding, Severity
 from .facts import Facts, NodeFacts
-from .machine import AFTER_CHANGED_RESULT
+from .machine import AFTER_CHANGED_RESULT, AFTER_OVERRULED
 
 LAG_ENTRIES_MAX = 10_000
 RESTARTS_MAX = 2
@@ -150,6 +150,8 @@ def _of_node(node: NodeFacts) -> Iterator[Finding]:
     if changed := node.changed_result:
         message = f"{node.node} has replayed its log with other results; first, entry {changed.entry} {changed.change}"
         yield found("replay-differs", message, AFTER_CHANGED_RESULT)
+    if overruled := node.overruled:
+        yield found("overruled", overruled.reason, AFTER_OVERRULED)
     if node.out_of_descriptors:
         cause, _, remedy = node.out_of_descriptors.partition("; ")
         yield found("descriptors", f"{node.node} cannot open files: {cause}", remedy)

@@ -346,7 +346,6 @@ class StoreChunk(NamedTuple):
     offset: int
     data: bytes
     last: bool
-    source: str
 
 
 class ReadReady(NamedTuple):

@@ -165,7 +165,7 @@ def handle_install_snapshot(state: RaftState, source: str, message: InstallSnaps
         return
     incoming.storing = True
     last = message.offset + len(message.data) >= snapshot.size_bytes
-    state.out.store_chunks.append(StoreChunk(snapshot, message.offset, message.data, last, source))
+    state.out.store_chunks.append(StoreChunk(snapshot, message.offset, message.data, last))
 
 
 def chunk_stored(state: RaftState, event: ChunkStored) -> None:

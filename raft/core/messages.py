@@ -168,61 +168,11 @@ class Stalled(NamedTuple):
         return 0
 
 
-class Ballot(NamedTuple):
-    """What has become of the entries on the sender's state machine, for the leader. Handled outside the core."""
+class MachineMessage(NamedTuple):
+    """About the outcomes of entries on the application's machine. Handled outside the core."""
 
-    after: int
-    applied: int
-    staged: int
-    marks: dict[int, int]
-    """By log index, for the machine's entries from behind ``after`` up to ``staged``."""
-    read_index: int
-    """The sender knows the verdicts in the log up to here."""
-    firm: bool
-    """Whether an independent majority has settled those of them that are applied."""
-    votes: bool
-    able: bool
-    """Whether the sender will stage more entries."""
-    build: str
-    source: str
-    """The node of which the sender's state is a copy, until a scan has confirmed it."""
-    copied_at: int
-    failed_index: int
-    """The entry that the sender cannot apply, or 0. The next three fields describe it."""
-    failed_version: int
-    error: str
-    """Empty for an entry in ``skip_entries``."""
-    abandons: bool
-    differs_at: int
-    """Where the sender's state was found to be wrong, or 0. The next two fields describe that."""
-    difference: str
-    disputes: bool
-    is_watched: bool = False
-    """Whether the sender's program reads its state or waits for it."""
-    inherits: bool = False
-    """Whether another build than ``build`` has computed the first of ``marks``."""
-    is_edited: bool = False
-    """Whether another program may have written to the sender's files since the last scan."""
-
-    @property
-    def term(self) -> int:
-        return 0
-
-
-class Outcomes(NamedTuple):
-    """The leader has settled the entries from behind ``after`` up to ``through``. Handled outside the core."""
-
-    after: int
-    known_after: int
-    """``marks`` says nothing about the entries up to this one."""
-    through: int
-    marks: dict[int, int]
-    build: str
-    firm: bool
-    read_index: int
-    """The verdicts on which this rests are in the log up to this index."""
-    spare: frozenset[str] = frozenset()
-    """The followers without which the leader expects to settle the next entries."""
+    kind: int
+    body: bytes
 
     @property
     def term(self) -> int:
@@ -275,8 +225,7 @@ Message = (
     | ReadIndexResponse
     | StateDigest
     | Stalled
-    | Ballot
-    | Outcomes
+    | MachineMessage
     | NodeReport
     | ClockQuery
     | ClockReading

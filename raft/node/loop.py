@@ -38,7 +38,7 @@ from ..core.events import (
     Transition,
     Unreachable,
 )
-from ..core.messages import Ballot, ClockQuery, ClockReading, Message, NodeReport, Outcomes, Stalled, StateDigest
+from ..core.messages import ClockQuery, ClockReading, MachineMessage, Message, NodeReport, Stalled, StateDigest
 from ..core.step import Raft
 from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
@@ -88,7 +88,7 @@ class RaftLoop:
         self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
         """Disconnects a peer, and gives it the error when it reconnects."""
         self._listeners: dict[type, list[Callable[[str, Any], None]]] = {
-            kind: [] for kind in (Stalled, Ballot, Outcomes, NodeReport)
+            kind: [] for kind in (Stalled, MachineMessage, NodeReport)
         }
         self.outcomes_awaited: Callable[[], bool] = lambda: True
         """Whether any client waits for a command to finish."""

@@ -81,8 +81,6 @@ class SnapshotKeeper:
         """The last snapshot that had no room. Its sender repeats the first chunk, which is logged only once."""
         self.copies: Copies | None = None
         """The host of a machine on disk sets this."""
-        self.receiving: Callable[[int, str], None] = lambda index, source: None
-        """Called before a last chunk is stored. From then on, a restart can begin with that snapshot."""
         self._closing = False
         self._again_at = 0
         self.failure: BaseException | None = None
@@ -220,13 +218,7 @@ class SnapshotKeeper:
             self._loop.feed(SnapshotUnusable(self._loop.now(), part.snapshot))
             return
         self._finishing += part.last
-        try:
-            if part.last:
-                self.receiving(part.snapshot.last_index, part.source)
-        except StorageFull as error:
-            self._received(part, None, error)
-        else:
-            self.run(partial(self._receive, part), partial(self._received, part))
+        self.run(partial(self._receive, part), partial(self._received, part))
 
     def _receive(self, part: StoreChunk) -> int | PreparedState | None:
         """Store a chunk, and return the number of bytes stored so far.

@@ -39,7 +39,7 @@ class StatusBoard(LoopObserver):
         server, loop, raft = self._server, self._loop, self._loop.raft
         activations = server.effects.activations()
         age_ns = None if loop.stopped else loop.stale_read_age_ns()
-        machine = server.court.gate.status() if server.court else MachineVersion(1, 1, 1)
+        machine = server.verdicts.gate.status() if server.verdicts else MachineVersion(1, 1, 1)
         return NodeStatus(
             node_id=raft.node_id,
             role="stopped" if loop.stopped else raft.role.value,

@@ -119,10 +119,10 @@ def _machine(out: _Scrape, node: WiredNode) -> None:
     stalled = out.gauge("applying_stalled", "1 while an embedded state machine cannot apply the log.")
     abandoned = out.gauge("machine_abandoned_commands", "Proposals that were abandoned, and are not dismissed.")
     split = out.gauge("machine_split", "1 while the replicas of an embedded state machine differ without a majority.")
-    if node.court is not None:
-        abandoned.add(node.court.docket.record.abandoned_count)
-        split.add(bool(node.court.docket.record.split))
-        status = node.court.gate.status()
+    if node.verdicts is not None:
+        abandoned.add(node.verdicts.lookahead.record.abandoned_count)
+        split.add(bool(node.verdicts.lookahead.record.split))
+        status = node.verdicts.gate.status()
         version.add(status.version)
         supported.add(status.supported)
         for member in status.held_back_by:

@@ -445,12 +445,12 @@ LIMITS = {
         ("runtime.embedding.verdicts.stalling:REWRITE_LAG_NS", "Lag of a leader that rewrites", "It hands over"),
         ("runtime.embedding.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
         (
-            "runtime.embedding.verdicts.judge:PATIENCE_TIMEOUTS",
+            "runtime.embedding.verdicts.decider:PATIENCE_TIMEOUTS",
             "Election timeouts of waiting for a vote",
             "Decided without it",
         ),
         (
-            "runtime.embedding.verdicts.judge:TIE_TIMEOUTS",
+            "runtime.embedding.verdicts.decider:TIE_TIMEOUTS",
             "The same, if it could break a tie",
             "The replicas are split",
         ),

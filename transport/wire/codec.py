@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from functools import reduce
+from functools import partial, reduce
 from operator import getitem
 from typing import Any, NamedTuple
 
@@ -19,7 +19,7 @@ from ...base.principal import Certificate
 from ...base.values import ExactNumber, Path, parse
 from ...outbox.requests import Answer, ProposeRequest, SubmitRequest
 from ...raft.core import messages
-from ...raft.core.messages import InstallSnapshot, Message
+from ...raft.core.messages import InstallSnapshot, MachineMessage, Message
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
@@ -59,9 +59,10 @@ class FrameType(IntEnum):
     REPLY_ERROR = 37
     NODE_REPORT = 38
     """Sent only to peers that announced ``reports``."""
-    BALLOT = 39
-    OUTCOMES = 40
-    """These two are sent from feature level 7."""
+    MACHINE_REPORT = 39
+    MACHINE_OUTCOMES = 40
+    MACHINE_PROMPT = 41
+    """These three carry the kinds of ``MachineMessage``, in order, from feature level 7."""
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -220,8 +221,6 @@ _MESSAGE_TYPES: dict[type[Any], FrameType] = {
     messages.ClockQuery: FrameType.CLOCK_QUERY,
     messages.ClockReading: FrameType.CLOCK_READING,
     messages.Stalled: FrameType.STALLED,
-    messages.Ballot: FrameType.BALLOT,
-    messages.Outcomes: FrameType.OUTCOMES,
     messages.NodeReport: FrameType.NODE_REPORT,
     messages.SnapshotWanted: FrameType.SNAPSHOT_WANTED,
 }
@@ -276,7 +275,9 @@ def _decode_reply(data: bytes) -> Reply:
 
 _DECODE[FrameType.REPLY] = _decode_reply
 _MESSAGE_FRAME: dict[type[Any], int] = {body: int(t) for body, t in _MESSAGE_TYPES.items()}
-MESSAGE_TYPES = frozenset(_MESSAGE_FRAME.values())
+_MACHINE_FRAMES = range(FrameType.MACHINE_REPORT, FrameType.MACHINE_PROMPT + 1)
+_DECODE |= {frame: partial(MachineMessage, kind) for kind, frame in enumerate(_MACHINE_FRAMES)}
+MESSAGE_TYPES = frozenset([*_MESSAGE_FRAME.values(), *_MACHINE_FRAMES])
 """The frame types that carry a Raft message."""
 
 _SUBMIT = int(FrameType.SUBMIT)
@@ -305,7 +306,10 @@ def encode_message(message: Message) -> bytes:
             f"a snapshot chunk of {len(message.data)} bytes; the limit is {CHUNK_BYTES_MAX} bytes",
             next_step="send snapshots in smaller chunks",
         )
-    frame = encode_frame(_MESSAGE_FRAME[type(message)], _encode(message))
+    if type(message) is MachineMessage:
+        frame = encode_frame(_MACHINE_FRAMES[message.kind], message.body)
+    else:
+        frame = encode_frame(_MESSAGE_FRAME[type(message)], _encode(message))
     if len(frame) > BODY_BYTES_MAX + HEADER_BYTES:
         raise TransportError(f"message of {len(frame)} bytes; the limit is {BODY_BYTES_MAX} bytes")
     return frame

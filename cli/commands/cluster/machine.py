@@ -22,7 +22,7 @@ from ....api.machine import (
 from ....api.method import R, Request, to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
-from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION
+from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, AFTER_OVERRULED, AFTER_SPLIT
 from ....transport.client.api import Client
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
@@ -92,6 +92,8 @@ def _finding_lines(found: MachineFindings) -> Iterator[str]:
         yield f"split: {found.split}"
     for node, changed in found.changed_results.items():
         yield f"replay on {node}: entry {changed.entry} {changed.change}"
+    for overruled in found.overruled.values():
+        yield f"overruled: {overruled.reason}"
 
 
 def _remedies(body: MachineStatus) -> Iterator[str]:
@@ -100,7 +102,10 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
     if body.findings.failed_migration:
         yield AFTER_FAILED_MIGRATION
     if body.findings.split:
-        yield "make apply deterministic, then choose a state:  fencepost machine keep NODE"
+        yield from body.differences
+        yield AFTER_SPLIT
+    if body.findings.overruled:
+        yield AFTER_OVERRULED
     if body.findings.changed_results:
         yield AFTER_CHANGED_RESULT
 
@@ -108,8 +113,8 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
 @subcommand(
     examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
     help="End the findings that 'machine status' shows. Abandoned proposals stay abandoned. A failed migration is "
-    "tried again. Split replicas are compared again: a node that differs from a majority then takes a copy, and "
-    "without a majority the finding returns. Results that a replay has changed stay changed.",
+    "tried again. A split ends if a majority has the same rows, and the other nodes then take a copy. Otherwise it "
+    "stays, and the command says why. Results that a replay has changed stay changed.",
 )
 def dismiss(session: Session) -> None:
     found = _ask(session, DismissFindings())
@@ -118,6 +123,8 @@ def dismiss(session: Session) -> None:
         lines.append("the migration is tried again if every member has it; see:  fencepost machine status")
     if found.split:
         lines.append("the replicas are compared again; see:  fencepost machine status")
+    elif lines and _ask(session, GetMachine()).findings.split:
+        lines.append(f"the split stays, because no majority is known to have the same rows; {AFTER_SPLIT}")
     session.render.show_text("MachineDismissal", to_wire(found), lines or ["there is nothing to dismiss"])
 
 
@@ -166,10 +173,11 @@ async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_
 
 
 @subcommand(
-    examples=("fencepost machine keep n1 --dry-run", "fencepost machine keep n1 --yes"),
+    examples=("fencepost machine keep n2 --dry-run", "fencepost machine keep n2"),
     help="Make every other member discard its state, and take a copy of NODE's. This is for replicas that are split, "
-    "or of which one has given way. What only the others have is lost. First release a program that is deterministic, "
-    "or the replicas will differ again. Writes can pause until the copies have arrived.",
+    "or of which one has given way. What only the others have is lost, so choose with --dry-run: it says which tables "
+    "differ, and which node matches what callers were told. First release a program that is deterministic, or the "
+    "replicas will differ again. Writes can pause until the copies have arrived.",
 )
 @click.argument("node")
 @dry_run_option
@@ -179,12 +187,14 @@ def keep(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     if not dry_run:
         if not yes:
             action = f"Discard the states of {', '.join(body.replaced)}, and copy that of {node}"
+            action += f" ({body.loss})" if body.loss else ""
             confirm(action, cluster_id=_ask(session, GetMachine()).cluster_id)
         body = _ask(session, KeepState(node))
     line = f"kept the state of {node}; a copy of it replaces that of {', '.join(body.replaced)}"
     if dry_run:
         line = f"a copy of the state of {node} would replace that of {', '.join(body.replaced)}; nothing was changed"
-    session.render.show_text("MachineKeep", {**to_wire(body), "dry_run": dry_run}, [line])
+    lines = [*(each for each in body.differences if each != body.loss), line, *filter(None, [body.loss])]
+    session.render.show_text("MachineKeep", {**to_wire(body), "dry_run": dry_run}, lines)
 
 
 @subcommand(

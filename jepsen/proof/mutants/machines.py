@@ -6,8 +6,8 @@ from ....raft.core import install_snapshot, snapshot
 from ....runtime.embedding.applying.applier import ProposalApplier
 from ....runtime.embedding.hosts.disk.state import DiskState
 from ....runtime.embedding.hosts.staging import Staging
+from ....runtime.embedding.verdicts.checker import Checker
 from ....runtime.embedding.verdicts.gate import ProgramGate
-from ....runtime.embedding.verdicts.witness import Witness
 from .mutant import mutants_of
 
 _mutant = mutants_of("machines")
@@ -94,7 +94,7 @@ MUTANTS = (
     ),
     _mutant(
         "a copy waits for the vote of the node that needs it",
-        Witness.cleared_index,
+        Checker.cleared_index,
         "if self._unsettled and self._loop.raft.commit_needs_copy",
         "if False",
     ),

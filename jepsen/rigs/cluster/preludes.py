@@ -72,8 +72,8 @@ SqliteMachine._replace = lambda self, draft: None
 """A store on SQLite receives a copy, but keeps its old state."""
 
 MARKS_ALWAYS_AGREE = """
-from fencepost.runtime.embedding.verdicts import decide, witness
-decide.agree = witness.agree = lambda one, other, same_build: True
+from fencepost.runtime.embedding.verdicts import checker, decide
+decide.agree = checker.agree = lambda one, other, same_build: True
 """
 """No node notices that its outcome of an entry is not the cluster's."""
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ....runtime.embedding.hosts.staging import Staging
+from ....runtime.embedding.verdicts.checker import Checker
 from ....runtime.embedding.verdicts.decide import decide
 from ....runtime.embedding.verdicts.gate import ProgramGate
 from ....runtime.embedding.verdicts.scans import Scans
-from ....runtime.embedding.verdicts.witness import Witness
 from ...proof.mutants.mutant import Mutant, mutants_of
 from .rules import History
 from .run import problem_in
@@ -18,13 +18,13 @@ _mutant = mutants_of("verdicts")
 MUTANTS: dict[Mutant, int] = {
     _mutant(
         "a result is shown before the cluster has settled it",
-        Witness.cleared_index,
+        Checker.cleared_index,
         "if self._unsettled else",
         "if False else",
         None,
-        ((Witness.is_applied_alone, "return bool(", "return False and bool("),),
+        ((Checker.is_applied_alone, "return bool(", "return False and bool("),),
     ): 8,
-    _mutant("one failing node abandons a command", decide, "failed and _is_majority(tally, failed)", "failed"): 42,
+    _mutant("one failing node abandons a command", decide, "failed and is_majority(tally.configuration, failed)", "failed"): 42,
     _mutant(
         "a field is admitted before every member has it", ProgramGate.admits, "if self._lacking[2] and", "if False and"
     ): 68,

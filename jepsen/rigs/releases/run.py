@@ -15,7 +15,7 @@ from unittest.mock import patch
 from ....api.proposals.envelope import Retention
 from ....base.units import SECOND
 from ....runtime.embedding.verdicts import scans
-from ....runtime.embedding.verdicts.repair import COPIES_MAX
+COPIES_MAX = 3
 from ...embedded.simulator import simulate
 from ...sim.quiet import logging_to
 from ...sim.violation import Violation

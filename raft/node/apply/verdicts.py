@@ -37,7 +37,7 @@ class Settled(Struct, frozen=True, tag="settled"):
     build: str
     """The program that has computed the marks."""
     firm: bool
-    """Whether a majority has computed them independently."""
+    """Whether a majority without unconfirmed copies has computed them."""
 
 
 class Abandoned(Struct, frozen=True, tag="abandoned", omit_defaults=True):
@@ -110,7 +110,7 @@ class MachineRecord(Struct, frozen=True, omit_defaults=True):
     pass_ns: int = 0
     """With ``pass_index``, the entry at which the latest pass began."""
     compared_index: int = 0
-    """A copy from before this index counts as a vote of its own."""
+    """A scan has confirmed the copies from before this index."""
     shrink_index: int = 0
 
 

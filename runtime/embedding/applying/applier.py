@@ -99,8 +99,6 @@ class Orders(NamedTuple):
     scans: Mapping[int, Scan] = {}
     is_silent: Callable[[int], bool] = lambda index: False
     """Whether an entry has enqueued nothing when the cluster first applied it."""
-    is_copy: bool = False
-    """Whether the state is a copy, which must not count beside its source."""
     knows_fields: bool = False
     """Whether this node's program has every field that the log admits."""
 

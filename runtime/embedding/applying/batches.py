@@ -41,14 +41,10 @@ class Batch:
     """With votes, one for each of the machine's entries and each scan. Otherwise only for the entries that enqueue."""
     scanned: tuple[int, tuple[str, bytes] | None] | None = None
     """The index of the last scan, and where the next one would begin."""
-    inherited: int = 0
-    """The last entry whose mark another build has computed, before this node was restarted."""
     contradicted: int = 0
     """An abandoned entry that the machine's files have applied."""
     left_out: list[int] = field(default_factory=list)
     """The entries that the machine's files had passed without applying them, before this node was restarted."""
-    is_edited: bool = False
-    """Whether another program may have written to the machine's files since the previous batch."""
     digest: bytes | None = None
     failure: CannotApply | None = None
     """Why the next entry could not be applied."""

@@ -50,6 +50,14 @@ def without_result(mark: int) -> int:
     return mark & ~_RESULT
 
 
+def as_told(mark: int) -> int:
+    """The form in which the leader records its own mark while the replicas are split.
+
+    The hash of the changes moves to the lower half. The mark then counts as unknown, so no node gives way to it.
+    """
+    return (mark >> 31) & _RESULT | mark & ENQUEUES
+
+
 def agree(one: int, other: int, *, same_build: bool) -> bool:
     if one == other or one <= _HALF or other <= _HALF:
         return True

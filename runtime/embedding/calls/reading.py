@@ -41,7 +41,7 @@ class _Try:
     def ready(self) -> None:
         server = self.server
         try:
-            if not self.stale and server.court is not None and server.court.gate.is_rising():
+            if not self.stale and server.verdicts is not None and server.verdicts.gate.is_rising():
                 raise NotLeader("the state machine is being migrated")
             if server.staging is not None:
                 self.installs = server.staging.read(self)

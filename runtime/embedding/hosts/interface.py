@@ -53,8 +53,8 @@ class Site(NamedTuple):
         return found
 
 
-class Referee(Protocol):
-    """Says what the log and the other nodes allow. ``verdicts/witness.py`` implements it."""
+class Clearance(Protocol):
+    """Tells ``Staging`` how far the log and the other nodes let it go. ``verdicts/checker.py`` implements it."""
 
     def look_ahead(self, index: int, older: Iterable[Entry] = ()) -> None: ...
 
@@ -142,6 +142,9 @@ class MachineHost(Protocol):
         """Whether the job has any work for the machine."""
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None: ...
+
+    def verify(self, done: Callable[[None], None]) -> None:
+        """Verify the checksums of the machine's files, if it has any. Afterwards ``damage`` says what was found."""
 
     def capture(self, whole: bool, done: OnCaptured) -> None: ...
 

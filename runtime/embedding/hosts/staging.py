@@ -1,6 +1,6 @@
 """Feeds entries to a host, and keeps their results until the node's loop applies them (``StagingMachine``).
 
-It also decides the machine's condition, from what the host and the referee report.
+It also decides the machine's condition, from what the host and its ``Clearance`` report.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ....raft.node.observers import LoopObserver
 from ....storage.shortage import LINGER_S, PAUSE_S
 from ..applying.applier import CannotApply, Orders, short_text
 from ..applying.batches import Batch, Job
-from .interface import MachineHost, Query, Referee, Site
+from .interface import Clearance, MachineHost, Query, Site
 from .measures import MachineMeasures
 
 ENTRY_NS_MIN = 50_000
@@ -45,6 +45,8 @@ class Staging(LoopObserver):
         self.entry_ns: float = ENTRY_NS_MIN if host.keeps_files else 0
         self.failure: CannotApply | None = None
         """The entry that cannot be staged."""
+        self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
+        """The last scan that this node has made, and where the next one would begin."""
         self.measures = MachineMeasures()
         self._recent_ns = self._recent_entries = 0.0
         self._entries: list[Entry] = []
@@ -66,10 +68,10 @@ class Staging(LoopObserver):
         """Whether the loop is calling. It then needs no notice of what it can do next."""
 
     def start(
-        self, site: Site, referee: Referee, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]
+        self, site: Site, clearance: Clearance, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]
     ) -> None:
         """``opened`` completes once the machine is open, or the node has stopped."""
-        self._loop, self._referee, self._to_outbox = site.loop, referee, to_outbox
+        self._loop, self._clearance, self._to_outbox = site.loop, clearance, to_outbox
         self._shortage = site.directory.shortage
         self.opened: asyncio.Future[None] = site.loop.event_loop.create_future()
         self.measures.counted_index = site.loop.raft.log.last_index
@@ -77,7 +79,7 @@ class Staging(LoopObserver):
         self.host.start(site)
         self._install(site.loop.raft.snapshot, is_copy=False)
         self._in_call = True
-        referee.look_ahead(min(site.loop.raft.commit_index, site.loop.raft.durable_index), older)
+        clearance.look_ahead(min(site.loop.raft.commit_index, site.loop.raft.durable_index), older)
         self._in_call = False
 
     def stopped(self) -> None:
@@ -100,7 +102,7 @@ class Staging(LoopObserver):
             condition = Condition(Phase.MISSING, self._given_way or f"{self._lack}; {waits}")
             applies_to = self.reached_index if self._lack else loop.applier.last_applied
             wanted = max(self._wanted, applies_to, 1) if self._lack or self._wanted else 0
-        elif failure is not None and not (failure.error and self._referee.survives(failure)):
+        elif failure is not None and not (failure.error and self._clearance.survives(failure)):
             condition = Condition(Phase.STALLED, str(failure))
         else:
             condition = loop.applier.condition if loop.applier.condition.phase is Phase.LAGGING else Condition()
@@ -136,7 +138,7 @@ class Staging(LoopObserver):
 
     def look_ahead(self, index: int) -> None:
         was_in_call, self._in_call = self._in_call, True
-        self._referee.look_ahead(index)
+        self._clearance.look_ahead(index)
         self._in_call = was_in_call
 
     def limit(self) -> int:
@@ -147,12 +149,12 @@ class Staging(LoopObserver):
             return 0
         if self._loop.applier.unavailable or len(self._entries) >= AHEAD_ENTRIES_MAX:
             return 0
-        safe = self._referee.safe_index()
+        safe = self._clearance.safe_index()
         return safe if self.failure is None else min(safe, self.failure.index - 1)
 
     def stage(self, entries: list[Entry], *, ends_at_point: bool) -> None:
         now, snapshot = self._loop.now, self._loop.raft.snapshot
-        orders, last = self._referee.orders(entries[0].index)
+        orders, last = self._clearance.orders(entries[0].index)
         if last < entries[-1].index:
             entries, ends_at_point = entries[: last + 1 - entries[0].index], False
         ends_at = (began := now()) + self.host.batch_ns
@@ -218,16 +220,17 @@ class Staging(LoopObserver):
         if batch.results:
             self._results += batch.results
             self.last_proposal = batch.last_index
+        self.next_scan = batch.scanned or self.next_scan
         self._enqueued |= batch.enqueued
         self._versions |= batch.versions
         if batch.digest is not None:
             self._digests.append(batch.digest)
         if (failure := batch.failure) is not None:
             self.failure, self._is_tainted = failure, not failure.is_clean
-            if self._is_tainted and self._referee.survives(failure):
+            if self._is_tainted and self._clearance.survives(failure):
                 self._rebuild()
             self._show()
-        self._referee.staged(first, orders, batch)
+        self._clearance.staged(first, orders, batch)
 
     def _measure(self, took_ns: int, entries: int) -> None:
         self._recent_ns = 0.8 * self._recent_ns + took_ns
@@ -239,10 +242,10 @@ class Staging(LoopObserver):
     def cleared(self) -> list[Entry]:
         if entries := self._entries:
             del entries[: self._loop.applier.last_applied + 1 - entries[0].index]
-        return entries[: max(self._referee.cleared_index() + 1 - entries[0].index, 0)] if entries else []
+        return entries[: max(self._clearance.cleared_index() + 1 - entries[0].index, 0)] if entries else []
 
     def withholds(self) -> bool:
-        return self._referee.is_applied_alone()
+        return self._clearance.is_applied_alone()
 
     def apply(self, entry: Entry) -> bytes:
         if self._enqueued and entry.index in self._enqueued:
@@ -324,7 +327,7 @@ class Staging(LoopObserver):
             return
         self.busy = False
         if not lack:
-            self._referee.installed(is_copy=is_copy, had_given_way=was_wrong)
+            self._clearance.installed(is_copy=is_copy, had_given_way=was_wrong)
             if (stored := self.host.stored).index > self._loop.raft.commit_index:
                 # Files can be copied only at their own position, so the replay must get there without a quorum.
                 self._loop.feed(KnownCommitted(self._loop.now(), stored.index, stored.term))

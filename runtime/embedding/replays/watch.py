@@ -18,7 +18,7 @@ from ....raft.node.runner import BlockingRunner, run_on
 from ....storage.directory.formatting import FIRST_RESULTS
 from ....storage.directory.identity import DataDirectory
 from ..hosts.staging import Staging
-from ..verdicts.docket import verdicts_in
+from ..verdicts.lookahead import verdicts_in
 from .first_results import FirstResults
 from .likeness import change_between
 

@@ -77,6 +77,13 @@ class Inspector:
                 self._sums.verify_outgoing()  # This accepts what another program has copied from the WAL.
                 self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
 
+    def verify(self, ends: Callable[[], bool]) -> None:
+        """Verify the whole file now, unless ``ends`` says otherwise."""
+        self._scrub_at = 0
+        self.scrub(begins=True)
+        while self._scrub_at and not ends():
+            self.scrub(begins=False)
+
     def suspect(self) -> None:
         """SQLite has called the file malformed in a program's statement. That is no proof.
 

@@ -26,7 +26,7 @@ from ....storage.directory.identity import DataDirectory
 from ...ports import PeerNetwork
 from ..applying.features import common
 from ..hosts.staging import Staging
-from .docket import Docket
+from .lookahead import Lookahead
 from .members import Members
 from .recorder import Recorder
 
@@ -40,19 +40,19 @@ class ProgramGate(LoopObserver):
         self,
         loop: RaftLoop,
         staging: Staging,
-        docket: Docket,
+        lookahead: Lookahead,
         members: Members,
         directory: DataDirectory,
         network: PeerNetwork,
         levels: FeatureLevels,
     ) -> None:
-        self._loop, self._staging, self._docket, self._members = loop, staging, docket, members
+        self._loop, self._staging, self._lookahead, self._members = loop, staging, lookahead, members
         self._program = staging.applier.program
         self._directory = directory
         self._peers = network.identities
         self._levels = levels
         self._raising = _Raising()
-        self._recorder = Recorder(loop, docket)
+        self._recorder = Recorder(loop, lookahead)
         self._look_at = 0
         self._lacking: tuple[object, int, frozenset[str]] = (None, -1, frozenset())
         """The features that cannot be used, after the record and the number of handshakes from which they follow."""
@@ -100,7 +100,7 @@ class ProgramGate(LoopObserver):
         """
         if self._loop.raft.role is not Role.LEADER:
             return True
-        if (admitted := self._docket.record.admitted) is None and not self._is_settled_without_record():
+        if (admitted := self._lookahead.record.admitted) is None and not self._is_settled_without_record():
             return False
         if admitted is None and is_resent(proposal):  # A member of release 0.6.0 would ignore the entry.
             return False
@@ -146,7 +146,7 @@ class ProgramGate(LoopObserver):
             raise kind(f"the program on {', '.join(older)} does not know {what}; {_REMEDY}", next_step=_REMEDY)
         self._lacking = None, -1, frozenset()  # A member may have been removed.
         reasons = dict.fromkeys(sorted(absent), "is not connected") or self.status().held_back_by
-        if self._docket.record.admitted is not None:
+        if self._lookahead.record.admitted is not None:
             why = "".join(f"; {node} {reason}" for node, reason in reasons.items())
             raise Busy(f"the cluster does not admit {what} yet{why}")
 
@@ -175,7 +175,7 @@ class ProgramGate(LoopObserver):
 
     def _objections(self) -> dict[str, str]:
         """The members because of which the next version is not tried, although they have it."""
-        record, known = self._docket.record, self._members.known()
+        record, known = self._lookahead.record, self._members.known()
         if (failed := record.failed_migration) and failed.version > self.version:
             same = [node for node, each in known.items() if each.build == failed.build]
             if same:
@@ -209,7 +209,7 @@ class ProgramGate(LoopObserver):
     # -- LoopObserver -------------------------------------------------------------------------------
 
     def before_turn_ends(self, now: int) -> None:
-        loop, admitted = self._loop, self._docket.record.admitted
+        loop, admitted = self._loop, self._lookahead.record.admitted
         if not self._recorder.is_ready or self._raising.pending or loop.applier.stalled:
             return
         if loop.applier.last_applied < loop.raft.term_start_index:

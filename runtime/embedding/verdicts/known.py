@@ -11,12 +11,12 @@ from collections.abc import Callable
 from functools import partial
 
 from ....raft.core.entry import Entry
-from ....raft.core.messages import Outcomes
 from ....raft.node.apply.backlog import CHUNK_BYTES
 from ....raft.node.apply.verdicts import Scan, Settled, Verdict
 from ....raft.node.loop import RaftLoop
 from ..applying.marks import ENQUEUES, unpack
-from .docket import Docket, verdicts_in
+from .lookahead import Lookahead, verdicts_in
+from .messages import Outcomes
 
 KEPT_MAX = 256
 """How many announcements and records are kept. It is fewer if the log keeps fewer entries in memory."""
@@ -27,16 +27,16 @@ READ_FACTOR = 8
 class KnownOutcomes:
     """Ranges of outcomes, in log order and without gaps. The object is true while it holds any."""
 
-    def __init__(self, loop: RaftLoop, docket: Docket, has_learned: Callable[[], None]) -> None:
+    def __init__(self, loop: RaftLoop, lookahead: Lookahead, has_learned: Callable[[], None]) -> None:
         """``has_learned`` is called after records were read from the log again."""
-        self._loop, self._docket, self._has_learned = loop, docket, has_learned
+        self._loop, self._lookahead, self._has_learned = loop, lookahead, has_learned
         self._kept_max = min(loop.raft.options.window_entries or KEPT_MAX, KEPT_MAX)
         self._kept: deque[Outcomes | Settled] = deque()
         """A record is unpacked when it is needed."""
         self._early: deque[Outcomes] = deque(maxlen=KEPT_MAX)
         """The announcements that follow a missing one. The log's record replaces any that is lost."""
-        self._hints = [unpacked(each) for each in docket.hints]
-        self.through = docket.record.settled
+        self._hints = [unpacked(each) for each in lookahead.hints]
+        self.through = lookahead.record.settled
         """The last entry whose outcome has been taken in."""
         self._unread_from = 0
         """The log index of the first record for which there was no room, or 0.
@@ -53,11 +53,11 @@ class KnownOutcomes:
             self._join_early()
 
     def read(self, index: int, verdict: Verdict) -> None:
-        """The docket has read this verdict, which is at ``index`` in the log."""
+        """The lookahead has read this verdict, which is at ``index`` in the log."""
         if self._unread_from:
             return
         if isinstance(verdict, Scan):
-            self._docket.scans[index] = verdict
+            self._lookahead.scans[index] = verdict
         elif isinstance(verdict, Settled):
             if verdict.through > self.through and len(self._kept) >= self._kept_max:
                 self._unread_from = index
@@ -79,9 +79,9 @@ class KnownOutcomes:
     def drop_early(self) -> None:
         self._early.clear()
 
-    def continue_from_docket(self) -> None:
-        """A snapshot has replaced all of the log that the docket had read."""
-        self.through, self._unread_from = max(self.through, self._docket.record.settled), 0
+    def continue_from_lookahead(self) -> None:
+        """A snapshot has replaced all of the log that the lookahead had read."""
+        self.through, self._unread_from = max(self.through, self._lookahead.record.settled), 0
 
     # -- using --------------------------------------------------------------------------------------
 
@@ -124,7 +124,7 @@ class KnownOutcomes:
         loop, log = self._loop, self._loop.raft.log
         # A record is about earlier entries. So the part of the log that is applied need not be read again.
         first = max(self._unread_from, loop.applier.last_applied + 1)
-        last = min(self._docket.read_index, first + READ_FACTOR * self._kept_max - 1)
+        last = min(self._lookahead.read_index, first + READ_FACTOR * self._kept_max - 1)
         if first >= log.window_start:
             self._was_read(log.slice(first, last))
         else:
@@ -143,7 +143,7 @@ class KnownOutcomes:
             self.read(entry.index, verdict)
             if self._unread_from:
                 break
-        if not self._unread_from and first + len(entries) <= self._docket.read_index:
+        if not self._unread_from and first + len(entries) <= self._lookahead.read_index:
             self._unread_from = first + len(entries)
         self._has_learned()
         self._refill()

@@ -1,4 +1,4 @@
-"""What the members' programs can do, according to their latest handshakes."""
+"""What the members' programs can do, according to their latest handshakes, and sending to them."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ from collections.abc import Iterable
 from ....raft.node.loop import RaftLoop
 from ...ports import PeerNetwork
 from ..applying.program import Abilities, decode_abilities
+from .messages import Outcomes, Prompt, Report, encoded
 
 
 class Members:
     def __init__(self, loop: RaftLoop, network: PeerNetwork, own: Abilities) -> None:
         self._raft, self._network, self.own = loop.raft, network, own
         self._announced = network.identities.programs
+        self.boot_of = network.identities.boot_of
         self._decoded: dict[str, tuple[bytes, Abilities | None]] = {}
 
     def voters(self) -> list[str]:
@@ -41,6 +43,18 @@ class Members:
     def known(self) -> dict[str, Abilities]:
         nodes = sorted({self._raft.node_id, *self.others()})
         return {node: abilities for node in nodes if (abilities := self.abilities(node))}
+
+    def send(self, nodes: Iterable[str], message: Report | Outcomes | Prompt) -> None:
+        data = encoded(message)
+        for node in nodes:
+            self._network.send(node, data)
+
+    def prompt(self, nodes: Iterable[str], prompt: Prompt) -> None:
+        self.send(filter(self.takes_prompts, nodes), prompt)
+
+    def takes_prompts(self, node: str) -> bool:
+        """A node of release 0.7.0 would reject the frame."""
+        return (abilities := self.abilities(node)) is not None and abilities.takes_prompts
 
     def builds(self, nodes: Iterable[str]) -> set[str]:
         return {abilities.build for node in nodes if (abilities := self.abilities(node))}

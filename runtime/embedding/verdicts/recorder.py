@@ -11,23 +11,23 @@ from ....raft.node.apply.cluster import encode_change
 from ....raft.node.apply.verdicts import Verdict
 from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import ProposalSink
-from .docket import Docket
+from .lookahead import Lookahead
 
 
 class Recorder(ProposalSink):
     """It does not wait for its entries to be applied, because the leader may itself be stalled."""
 
-    def __init__(self, loop: RaftLoop, docket: Docket) -> None:
-        self._loop, self._docket = loop, docket
+    def __init__(self, loop: RaftLoop, lookahead: Lookahead) -> None:
+        self._loop, self._lookahead = loop, lookahead
         self._is_proposing = False
         self._last = (0, 0)
 
     @property
     def is_ready(self) -> bool:
-        """Whether this node leads, and its docket has all that was decided before."""
+        """Whether this node leads, and its lookahead has all that was decided before."""
         raft, (index, term) = self._loop.raft, self._last
         needed = max(raft.term_start_index, index if term == raft.current_term else 0)
-        return raft.role is Role.LEADER and not self._is_proposing and self._docket.read_index >= needed
+        return raft.role is Role.LEADER and not self._is_proposing and self._lookahead.read_index >= needed
 
     def append(self, *verdicts: Verdict, urgent: bool = True) -> None:
         self._is_proposing = True

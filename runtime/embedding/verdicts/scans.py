@@ -7,13 +7,12 @@ from ....raft.core.events import RoleChange
 from ....raft.node.apply.verdicts import Scan, Scanned
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
-from ...ports import PeerNetwork
 from ..hosts.staging import Staging
-from .docket import Docket
-from .judge import Judge
+from .decide import is_majority, originals
+from .decider import Decider
+from .lookahead import Lookahead
 from .members import Members
 from .recorder import Recorder
-from .witness import Witness
 
 SCAN_EVERY_NS = 600 * SECOND
 """A pass begins this long after the last one began. A start or a copy of a member causes one too."""
@@ -21,19 +20,10 @@ SLICE_EVERY_NS = 250 * MILLISECOND
 
 
 class Scans(LoopObserver):
-    def __init__(
-        self,
-        loop: RaftLoop,
-        staging: Staging,
-        docket: Docket,
-        witness: Witness,
-        judge: Judge,
-        members: Members,
-        network: PeerNetwork,
-    ) -> None:
-        self._loop, self._staging, self._docket, self._witness = loop, staging, docket, witness
-        self._judge, self._members, self._boot_of = judge, members, network.identities.boot_of
-        self._recorder = Recorder(loop, docket)
+    def __init__(self, loop: RaftLoop, staging: Staging, lookahead: Lookahead, decider: Decider, members: Members):
+        self._loop, self._staging, self._lookahead = loop, staging, lookahead
+        self._decider, self._members = decider, members
+        self._recorder = Recorder(loop, lookahead)
         self._look_at = 0
         self._compared: dict[str, tuple[int, int]] = {}
         """The process and the copy of each member, when this leader began its last pass."""
@@ -44,11 +34,11 @@ class Scans(LoopObserver):
     def before_turn_ends(self, now: int) -> None:
         if now < self._look_at or not self._recorder.is_ready:
             return
-        self._look_at, record, applier = now + SLICE_EVERY_NS, self._docket.record, self._loop.applier
+        self._look_at, record, applier = now + SLICE_EVERY_NS, self._lookahead.record, self._loop.applier
         has_work = self._staging.applier.applied and self._loop.raft.peers and record.admitted and record.admitted.votes
-        if not has_work or record.split or applier.condition.reason or applier.last_applied < record.scan_index:
+        if not has_work or applier.condition.reason or applier.last_applied < record.scan_index:
             return
-        scanned_index, cursor = self._witness.next_scan
+        scanned_index, cursor = self._staging.next_scan
         if record.scan is None:
             self._begin_if_due()
         elif scanned_index != record.scan_index:  # This node was restarted, or has got a copy.
@@ -59,15 +49,21 @@ class Scans(LoopObserver):
             self._recorder.append(Scanned(self._is_firm()), urgent=False)
 
     def _begin_if_due(self) -> None:
-        ballots = self._judge.ballots()
-        present = {node: (self._boot_of(node), each.copied_at) for node, each in ballots.items() if each.able}
-        is_due = self._loop.cluster_time_ns() >= self._docket.record.pass_ns + SCAN_EVERY_NS
+        record, reports = self._lookahead.record, self._decider.reports()
+        present = {node: (self._members.boot_of(node), each.copied_at) for node, each in reports.items() if each.able}
+        is_due = self._loop.cluster_time_ns() >= record.pass_ns + SCAN_EVERY_NS
+        is_due |= record.pass_index < record.split_index
         if is_due or not present.items() <= self._compared.items():
             self._compared = present
             self._recorder.append(Scan(), urgent=False)
 
     def _is_firm(self) -> bool:
-        """Whether an independent majority has agreed on each slice, or every voter has."""
-        record, ballots = self._docket.record, self._judge.ballots()
-        agreeing = {node for node, each in ballots.items() if each.able and each.applied >= record.scan_index}
-        return self._witness.is_firm_since(record.pass_index) or agreeing.issuperset(self._members.voters())
+        """Whether every voter has agreed on each slice, or a majority without unconfirmed copies has."""
+        record = self._lookahead.record
+        agreeing = {
+            node: each
+            for node, each in self._decider.reports().items()
+            if each.able and each.copied_at < record.pass_index and each.applied >= record.scan_index
+        }
+        is_firm = is_majority(self._loop.raft.configuration, originals(agreeing, record.compared_index))
+        return not record.split and (is_firm or agreeing.keys() >= {*self._members.voters()})

@@ -222,7 +222,7 @@ async def test_only_capturing_and_replacing_the_state_happen_on_the_loop() -> No
     assert here not in giver.threads("draw") != set()
 
     taker.machine.state = []
-    taker.keeper.store(StoreChunk(snapshot, 0, contents, True, "a"))
+    taker.keeper.store(StoreChunk(snapshot, 0, contents, True))
     assert await taker.loop.event() == SnapshotReceived(7, snapshot)
     assert here not in taker.threads("prepare") != set()
     assert taker.machine.state == [], "before the core has said so"

@@ -155,7 +155,7 @@ def test_taking_a_snapshot_reads_no_command_record_on_the_event_loop(busy: list[
         part = one.sent[-1]
         assert len(part.data) <= chunk_bytes
         offset += len(part.data)
-        other.keeper.store(StoreChunk(made, part.offset, part.data, offset == made.size_bytes, "a"))
+        other.keeper.store(StoreChunk(made, part.offset, part.data, offset == made.size_bytes))
         other.runner.work()
     assert other.loop.events[-1] == SnapshotReceived(0, made)
     other.keeper.adopt(made)

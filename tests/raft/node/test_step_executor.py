@@ -164,7 +164,7 @@ def everything() -> Actions:
         restore=RECEIVED,
         take_snapshot=LABEL,
         chunks=[ReadChunk("n3", InstallSnapshot(2, RECEIVED, 0, b"", 0), 10, 0)],
-        store_chunks=[StoreChunk(RECEIVED, 30, b"", False, "a")],
+        store_chunks=[StoreChunk(RECEIVED, 30, b"", False)],
         reads=[ReadReady(1, 7)],
         transfer=TransferEnded("n2", "late"),
         configuration=MEMBERS,

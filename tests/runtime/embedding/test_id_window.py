@@ -137,7 +137,7 @@ async def test_a_resent_entry_stays_out_of_a_log_that_an_older_release_may_read(
     async with Cluster(1, machine=Counters) as cluster:
         node = cluster.nodes[await cluster.leader()]
         await node.propose(Add("a", 1))
-        entry, gate = encode_envelope(Envelope("a", FEW, b"")), node._started.server.court.gate
+        entry, gate = encode_envelope(Envelope("a", FEW, b"")), node._started.server.verdicts.gate
         assert (gate.admits(entry), gate.admits(as_resent(entry, 1))) == (True, False)
 
 

@@ -74,7 +74,9 @@ async def test_the_machines_file_and_a_backup_both_refuse_an_older_program(tmp_p
         await node.propose("a")
         assert "machine version 2" in await cli(fleet, "log", "tail")
         await node.backup(tmp_path / "backup")
-        node._started.server.court.gate._store_version = lambda: None  # Any later entry would record the version again.
+        node._started.server.verdicts.gate._store_version = lambda: (
+            None
+        )  # Any later entry would record the version again.
         node._started.server.directory.record_machine_version(1)  # As after a crash right after the migration.
         with pytest.raises(MachineTooOld, match="the state of"):
             await fleet.deploy(FIRST, "n1")

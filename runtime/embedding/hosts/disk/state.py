@@ -41,8 +41,7 @@ C = TypeVar("C")
 R = TypeVar("R")
 
 _PARTIAL_DIGEST_VERSION = 0x81
-"""Marks a digest that lacks the application's part, because its files are ahead or a copy. Only equal versions are
-compared."""
+"""Marks a digest that lacks the application's part, because its files are ahead. Only equal versions are compared."""
 
 
 class Closing(Exception):
@@ -53,8 +52,6 @@ class DiskState(Generic[C, R]):
     """A machine on disk together with its ids. Only the machine's thread changes it."""
 
     _home: Home
-    _inherited: int
-    """Another build has stored the bookmarks up to this index."""
 
     def __init__(self, machine: DiskStateMachine[C, R], applier: ProposalApplier[C, R]) -> None:
         self._machine = machine
@@ -101,7 +98,6 @@ class DiskState(Generic[C, R]):
                     is_own = newest.build == self.applier.program.build
                     marks = newest.marks or {}
                     self._replayed_marks |= marks if is_own else {at: without_result(marks[at]) for at in marks}
-                    self._inherited = self._inherited if is_own else reached
         self.was_empty = newest is None and self.damage is None
         if newest is not None:
             check_belongs(self.name, newest, home, last_index)
@@ -136,7 +132,6 @@ class DiskState(Generic[C, R]):
         self._replayed: dict[int, Executed] = {}
         self._replayed_enqueued: dict[int, Sequence[Enqueued]] = {}
         self._replayed_marks: Marks = {}
-        self._inherited = 0
 
     def adopt(
         self, head: Head | None, ids: Ids, read: Callable[[Callable[[Iterator[bytes]], None]], None], is_wrong: bool
@@ -246,10 +241,9 @@ class DiskState(Generic[C, R]):
         run_batch(self.applier, job, batch, self._apply, partial(self._scan, batch), 1)
         if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
-        batch.is_edited = self._compares and self._comparing._notice_edit()
         self._commit(job.snapshot_index, batch)
         if reaches_point(job, batch):
-            is_partial = self.stored != self.position or job.orders.is_copy
+            is_partial = self.stored != self.position
             batch.digest = (
                 self.applier.own_digest(_PARTIAL_DIGEST_VERSION) if is_partial else patiently(self.applier.state_digest)
             )
@@ -277,7 +271,6 @@ class DiskState(Generic[C, R]):
         applier.enqueued = self._replayed_enqueued.pop(index, ())
         if mark := self._replayed_marks.pop(index, 0):
             batch.marks[index] = mark
-            batch.inherited = min(index, self._inherited)
         if executed := applier.executed:
             self._last = entry
             if executed[0] in (Status.ABANDONED, Status.INVALID):
@@ -291,6 +284,12 @@ class DiskState(Generic[C, R]):
         if self._compares and entry.index > self.stored.index and (scan := self.applier.orders.scans.get(entry.index)):
             hashed, cursor = self._comparing._scan(scan.table, scan.after)
             batch.marks[entry.index], batch.scanned = mark_of_scan(hashed), (entry.index, cursor)
+
+    def verify(self) -> None:
+        """Verify all checksums of a machine that has any. If one is wrong, ``damage`` is set."""
+        if self.is_open and self.damage is None and self.applier.program.library:
+            with self._noticing_damage():
+                patiently(partial(self._comparing._verify, lambda: self.closing))
 
     def _commit(self, snapshot_index: int, batch: Batch) -> None:
         if self.closing:  # The directory may have a new node by now.

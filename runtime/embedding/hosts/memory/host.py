@@ -111,6 +111,9 @@ class MemoryHost:
             outcome = error
         done(outcome)
 
+    def verify(self, done: Callable[[None], None]) -> None:
+        done(None)
+
     def read(self, query: Query, staged_index: int) -> None:
         if query.answer.done():
             return

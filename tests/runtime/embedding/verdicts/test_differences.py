@@ -13,7 +13,7 @@ from fencepost.api.proposals.envelope import Retention
 from fencepost.base.errors import StorageFull
 from fencepost.raft.node.apply.verdicts import Keep
 from fencepost.runtime.embedding.verdicts import repair, scans
-from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
+COPIES_MAX = 3
 
 from ....waiting import eventually_async
 from ..disk.support import pass_time, simulated
@@ -150,7 +150,7 @@ async def test_a_copy_that_is_refused_during_an_install_does_not_hide_the_source
         await fleet.stop("n1")
         await pass_time(30)
         assert (await fleet.stocks(), fleet.copies) == ({"tea": 10}, {"n3": 1})
-        assert fleet.nodes["n3"]._started.server.court.witness.ballot(0).source == "n1"
+        assert fleet.nodes["n3"]._started.server.verdicts.checker.ballot(0).source == "n1"
 
 
 @simulated

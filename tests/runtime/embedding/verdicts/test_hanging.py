@@ -36,7 +36,7 @@ async def write_while_n3_hangs(fleet, window, last="tea"):
     for item in ["tea"] * (WRITES - 1) + [last]:
         await fleet.nodes["n1"].propose(item)
         await pass_time(0.3)  # Each outcome gets a record of its own.
-    outcomes = server.court.witness._known
+    outcomes = server.verdicts.checker._known
     assert server.raft.commit_index > server.applier.last_applied + 2 * WRITES - 5
     assert len(outcomes._kept) + len(outcomes._early) <= KEPT_MAX
 
@@ -65,7 +65,7 @@ async def test_outcomes_that_were_read_again_are_compared(window, caplog):
         last_index = (await fleet.nodes["n1"].propose("tea")).index
         fleet.alter("n3", "UPDATE stock SET count = 7")
         go_on()
-        repair = fleet.nodes["n3"]._started.server.court.witness._repair
+        repair = fleet.nodes["n3"]._started.server.verdicts.checker._repair
         await eventually_async(lambda: fleet.copies["n3"] or repair.standing.differs_at)
         assert f"the outcome of entry {last_index - 2} is not" in caplog.text
         await fleet.copied("n3")

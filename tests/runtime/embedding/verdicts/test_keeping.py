@@ -35,7 +35,7 @@ async def split(fleet):
 async def test_votes_on_entries_from_before_the_choice_do_not_split_the_replicas_again():
     async with Stores(*[gambling] * 3) as fleet:
         node = await split(fleet)
-        judge = node._started.server.court.judge
+        judge = node._started.server.verdicts.decider
         judge._is_deciding = True  # The ballots gather, as if they were on their way.
         proposing = asyncio.ensure_future(node.propose("more"))
         await pass_time(0.2)

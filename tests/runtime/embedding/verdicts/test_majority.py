@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from fencepost import ApplyContext, ProposalAbandoned, TransferRefused
-from fencepost.runtime.embedding.verdicts.judge import PATIENCE_TIMEOUTS
+from fencepost.runtime.embedding.verdicts.decider import PATIENCE_TIMEOUTS
 
 from ....waiting import eventually_async
 from ..disk.support import pass_time, simulated
@@ -178,7 +178,7 @@ async def test_a_damaged_leader_gives_no_copy_against_a_voter_that_has_applied_t
         await pass_time(5)
         fleet.alter("n1", "UPDATE stock SET count = 7")
         fleet.delay("n1", 100)
-        fleet.nodes["n4"]._started.server.court.judge._spare_all_but(fleet.names)
+        fleet.nodes["n4"]._started.server.verdicts.decider._spare_all_but(fleet.names)
         assert (await fleet.nodes["n4"].propose("tea", id="x")).result == 2
         await pass_time(0.005)
         await crash(fleet, "n4", "n5", "n1")

@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import ApplyContext, ProposalAbandoned
 from fencepost.raft.node.apply.verdicts import Abandoned
-from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
+COPIES_MAX = 3
 
 from ..disk.support import pass_time, simulated
 from ..upgrades import V1, Fleet
@@ -50,7 +50,7 @@ async def test_one_quick_failure_does_not_abandon_a_command_that_takes_the_other
 async def test_votes_that_were_cast_before_an_abandonment_do_not_overturn_it():
     async with Stores(*[corrected] * 3) as fleet:
         node = await begin(fleet)
-        judge, ends = node._started.server.court.judge, [fleet.delay(name, 0.001) for name in fleet.names]
+        judge, ends = node._started.server.verdicts.decider, [fleet.delay(name, 0.001) for name in fleet.names]
         judge._is_deciding = True  # The ballots gather.
         proposing = asyncio.ensure_future(node.propose("x"))
         await pass_time(0.05)
@@ -112,7 +112,7 @@ async def test_a_mark_from_before_a_release_does_not_split_the_replicas(n1_is_ol
     async with Stores(*applies, corrected) as fleet:
         await fleet.transfer_leadership("n1")
         await pass_time(3)
-        fleet.nodes["n1"]._started.server.court.judge._is_deciding = True  # Nothing is settled.
+        fleet.nodes["n1"]._started.server.verdicts.decider._is_deciding = True  # Nothing is settled.
         await fleet.stop("n3")
         proposing = asyncio.ensure_future(fleet.nodes["n1"].propose("tea", timeout_s=0.1))
         await asyncio.gather(proposing, return_exceptions=True)

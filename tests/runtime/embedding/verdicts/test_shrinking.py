@@ -125,7 +125,7 @@ async def test_a_leader_keeps_its_office_and_serves_stale_reads_during_a_long_re
             await reach(cluster, "running", "done", "done")
             proposal = asyncio.create_task(node.propose("INSERT INTO t VALUES (2)", timeout_s=30))
             server = node._started.server
-            await eventually_async(server.court.stalls.reports)
+            await eventually_async(server.verdicts.stalls.reports)
             hands_over_at = server.loop.now() + 2 * server.loop.raft.options.election_timeout
             await eventually_async(lambda: server.loop.now() > hands_over_at)
             assert await node.read(lambda db: db.execute("SELECT v FROM t").fetchall(), consistency="stale") == [(1,)]

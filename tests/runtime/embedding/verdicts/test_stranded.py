@@ -7,7 +7,7 @@ import pytest
 from fencepost import ApplyContext
 from fencepost.api.machine import KeepState
 from fencepost.base.errors import StorageCorrupt
-from fencepost.runtime.embedding.verdicts.repair import COPIES_MAX
+COPIES_MAX = 3
 
 from ..disk.support import accounts, deposit, pass_time, simulated
 from .support import Stores, add, corrected, faulty

@@ -13,11 +13,14 @@ from ....raft.node.apply.verdicts import Abandoned, Admitted, MachineRecord, Sca
 _CLUSTER = int(EntryKind.CLUSTER)
 
 
-class Docket:
+class Lookahead:
+    """Every node has one. It also works while the node's machine applies nothing."""
+
     def __init__(self, raft: Raft, record: MachineRecord) -> None:
         """``record`` is that of the node's snapshot."""
         self._raft = raft
         self.abandoned: dict[int, Abandoned] = {}
+        """By the index of the entry that no node may apply."""
         self.last_abandonment = (0, 0)
         """The highest entry that is abandoned, and the index of that record."""
         self.abandoned_at = 0
@@ -26,6 +29,7 @@ class Docket:
         """By log index. ``KnownOutcomes`` adds them, so that their number stays bounded while the machine hangs."""
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
+        """``_safe`` is the last answer of ``safe_index``. It rises to ``_safe_later`` once ``_needed`` is read."""
         unconfirmed = self.unconfirmed()
         self.hints = [each for _, each in unconfirmed if isinstance(each, Settled)]
         """The last records before this node stopped. They say what entries have enqueued, even if they never commit."""

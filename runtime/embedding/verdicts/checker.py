@@ -1,4 +1,4 @@
-"""Every node's side of the verdicts (``Referee``): following, voting and giving way (docs/reference/machines.md)."""
+"""Every node's side of the verdicts: it votes, compares its outcomes with the cluster's, and gives way."""
 
 from __future__ import annotations
 
@@ -6,68 +6,77 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 
 from ....base.logs import get_logger
+from ....outbox.health.facts import NodeFacts, Overruled
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role, RoleChange
-from ....raft.core.messages import Ballot, Message, Outcomes
 from ....raft.node.apply.backlog import PIECE_ENTRIES
-from ....raft.node.apply.verdicts import Abandoned, Admitted, Keep, Settled, Split, Verdict
+from ....raft.node.apply.verdicts import Abandoned, Admitted, Dismiss, Keep, Settled, Split, Verdict
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
-from ..applying.marks import Marks, agree, behind
+from ..applying.marks import Marks, agree, behind, is_known
 from ..hosts.staging import Staging
 from .decide import subject_of
-from .docket import Docket
+from .drift import DriftWatch, described
 from .known import KnownOutcomes, unpacked
-from .repair import COPIES_MAX, Repair
+from .lookahead import Lookahead
+from .members import Members
+from .messages import Failure, Outcomes, Report
+from .repair import CopyPause, StandingFile
 
 _LOG = get_logger("fencepost.embedding")
 
 
-class Witness(LoopObserver):
+class Checker(LoopObserver):
+    """It is the ``Clearance`` of the node's ``Staging``: an entry is applied only once the cluster has its outcome."""
+
     def __init__(
         self,
         loop: RaftLoop,
         staging: Staging,
-        docket: Docket,
-        repair: Repair,
-        send: Callable[[str, Message], None],
-        judge: Callable[[], None],
-        ballots: Callable[[], Mapping[str, Ballot]],
+        lookahead: Lookahead,
+        file: StandingFile,
+        members: Members,
+        decide: Callable[[], None],
+        reports: Callable[[], Mapping[str, Report]],
     ) -> None:
-        """If this node leads, ``judge`` is called in place of sending a ballot, and ``ballots`` are the members'."""
-        self._loop, self._staging, self._docket, self._repair = loop, staging, docket, repair
-        self._send, self._judge, self._ballots = send, judge, ballots
+        """If this node leads, ``decide`` is called in place of sending a report, and ``reports`` are the members'."""
+        self._loop, self._staging, self._lookahead, self._file = loop, staging, lookahead, file
+        self._members, self._decide, self._reports = members, decide, reports
         self._program = staging.applier.program
         self._features = frozenset(self._program.features.known)
-        self._premature = repair.premature(staging.applier.skip_entries)
-        self._known = KnownOutcomes(loop, docket, self._has_learned)
+        self._premature = file.premature(staging.applier.skip_entries, loop.raft.log.last_index)
+        self.pause, self.drift = CopyPause(loop, members.boot_of), DriftWatch(file)
+        self._known = KnownOutcomes(loop, lookahead, self._has_learned)
         self._usual: tuple[Admitted | None, Orders] | None = None
         """The orders for most batches, and the program to which they belong."""
-        self._told = self._needs_reading = self._vote_at = self._weak_through = 0
-        self._owes_vote = False
-        self._first_new = loop.raft.log.last_index + 1
-        """A scan before this index may have seen the files before this process opened them."""
+        self._told = self._needs_reading = 0
+        """The ``through`` of this leader's last announcement, and the highest ``read_index`` of any."""
+        self._vote_at, self._owes_vote = 0, False
+        """When the next report is due at the latest, and whether it has new marks."""
+        self._is_pausing = False
+        """Whether this node has given way, and does not ask for a copy yet."""
+        self._verifying = self._verified = 0
+        """The disputed entry for which the checksums are being verified, and the one for which they were."""
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
-        self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
-        """The last scan that this node has made, and where the next one would begin."""
         self._begin(loop.applier.last_applied)
 
     def _begin(self, index: int) -> None:
-        self._from = self._marks_after = index
-        self._inherited = self._edited_at = 0
-        self._marks: Marks = {}
-        """This node's own, from ``_marks_after`` on. Those that the log has recorded are dropped."""
+        self._from = index
+        """The snapshot from which the state has come. This node has executed only the later entries itself."""
+        self._marks_after, self._marks = index, Marks()
+        """This node's marks behind that index, for its reports. Those that the log has recorded are dropped."""
         self._unsettled: deque[tuple[int, int]] = deque()
+        """The staged entries, with their marks, that are not compared yet. Nothing from the first on is applied."""
         self._left_out: set[int] = set()
         """See ``Batch.left_out``. The record that abandons such an entry may be read only after its replay."""
 
-    # -- Referee ------------------------------------------------------------------------------------
+    # -- Clearance ------------------------------------------------------------------------------------
 
     def look_ahead(self, index: int, older: Iterable[Entry] = ()) -> None:
-        if found := self._docket.read(index, older):
+        if found := self._lookahead.read(index, older):
             for at, verdict in found:
                 self._follow(at, verdict)
             self._check()
@@ -75,20 +84,19 @@ class Witness(LoopObserver):
             self._check()
 
     def orders(self, index: int) -> tuple[Orders, int]:
-        docket = self._docket
-        admitted, last = docket.program_at(index)
-        is_usual = not self._known and docket.last_abandonment[0] < index and not self._repair.standing.source
+        lookahead = self._lookahead
+        admitted, last = lookahead.program_at(index)
+        is_usual = not self._known and lookahead.last_abandonment[0] < index
         if is_usual and (usual := self._usual) and usual[0] is admitted:
             return usual[1], last
         rules, votes = (admitted.rules, admitted.votes) if admitted else (0, False)
         orders = Orders(
             rules=rules,
             votes=votes,
-            abandoned=docket.abandoned_from(index),
+            abandoned=lookahead.abandoned_from(index),
             premature=self._premature,
-            scans=docket.scans,
+            scans=lookahead.scans,
             is_silent=self._known.silence_up_to(index + PIECE_ENTRIES),
-            is_copy=votes and bool(self._source()),  # Without votes, no scan would ever confirm the copy.
             knows_fields=bool(admitted and admitted.features and self._features.issuperset(admitted.features)),
         )
         if is_usual:
@@ -97,10 +105,10 @@ class Witness(LoopObserver):
 
     def safe_index(self) -> int:
         # What the files hold is replayed from their bookmarks, which include the verdicts that they relied on.
-        return self._known.limit(max(self._docket.safe_index(), self._staging.host.stored.index))
+        return self._known.limit(max(self._lookahead.safe_index(), self._staging.host.stored.index))
 
     def cleared_index(self) -> int:
-        if self._repair.standing.differs_at:
+        if self._file.standing.differs_at:
             return 0
         if self._unsettled and self._loop.raft.commit_needs_copy and not self._is_contradicted():
             # No vote or record can come before the copy, and the copy needs these entries applied. They stay unsettled,
@@ -111,10 +119,10 @@ class Witness(LoopObserver):
     def _is_contradicted(self) -> bool:
         """Whether an earlier leader has settled or abandoned an entry against this leader's own outcome."""
         applied = self._loop.applier.last_applied
-        for ballot in self._ballots().values():
-            if not all(self._agrees(at, own, ballot) for at, own in self._unsettled if applied < at <= ballot.applied):
+        for report in self._reports().values():
+            if not all(self._agrees(at, own, report) for at, own in self._unsettled if applied < at <= report.applied):
                 return True
-        for _, verdict in self._docket.unconfirmed():
+        for _, verdict in self._lookahead.unconfirmed():
             if isinstance(verdict, Abandoned) and self._has_applied(verdict.index):
                 return True
             if isinstance(verdict, Settled):
@@ -125,11 +133,6 @@ class Witness(LoopObserver):
 
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
-        self._inherited = max(self._inherited, batch.inherited)
-        if batch.is_edited:
-            self._edited_at = max(first, self._first_new)
-        if batch.scanned is not None:
-            self.next_scan = batch.scanned
         if not orders.rules and batch.results:
             self.skipped |= self._staging.applier.skipped_locally
         if orders.votes:
@@ -139,7 +142,7 @@ class Witness(LoopObserver):
             self._applied_anyway(batch.contradicted)
         if (failure := batch.failure) is not None and failure.error and self.survives(failure):
             _LOG.error("apply_failed", index=failure.index, error=failure.error, exc_info=failure.__cause__)
-        for index in self._docket.abandoned_from(first):
+        for index in self._lookahead.abandoned_from(first):
             if index not in orders.abandoned:  # The record has arrived during the batch.
                 self._abandoned(index)
         self._check()
@@ -150,35 +153,47 @@ class Witness(LoopObserver):
             self._vote()
 
     def survives(self, failure: CannotApply) -> bool:
-        admitted, _ = self._docket.program_at(failure.index)
+        admitted, _ = self._lookahead.program_at(failure.index)
         return admitted is not None and (not failure.error or (admitted.votes and self._program.abandons))
 
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None:
-        index = self._loop.applier.last_applied
-        self._repair.installed(index)
-        if is_copy and (had_given_way or self._program.compares):
-            self._repair.copied(had_given_way=had_given_way)
-        elif self._repair.standing.differs_at and self._staging.host.is_empty:  # The wrong files were moved away.
-            self._repair.is_sound_again()
+        if had_given_way:
+            self.pause.begin()
+        if is_copy or self._staging.host.is_empty:  # In the second case, the wrong files were moved away.
+            self._file.store(differs_at=0, difference="")
         self._check()
         self._show()
 
     # -- the cluster's outcomes ---------------------------------------------------------------------
 
     def _follow(self, at: int, verdict: Verdict) -> None:
-        standing = self._repair.standing
+        standing = self._file.standing
         self._known.read(at, verdict)
         if isinstance(verdict, Settled):
             self._drop_marks(verdict.through)
         elif isinstance(verdict, Abandoned):
             self._abandoned(verdict.index)
+        elif isinstance(verdict, Dismiss):
+            if standing.overruled and verdict.through >= standing.overruled.entry and at > standing.overruled_at:
+                self._file.store(overruled=None, overruled_at=0)
         elif isinstance(verdict, Keep) and verdict.node != self._loop.raft.node_id:
-            self._repair.is_sound_again()
-            self._repair.begin_anew()
+            self._file.store(differs_at=0, difference="")
+            self.pause.end()
             self.give_way(at + 1, f"an operator has chosen the state of {verdict.node}")
-        elif isinstance(verdict, Split | Keep) and 0 < standing.differs_at <= at:
-            self._repair.is_sound_again()
-            self._show()
+        elif isinstance(verdict, Split | Keep):
+            if isinstance(verdict, Keep):
+                self._is_kept(at)
+            if 0 < standing.differs_at <= at:
+                self._file.store(differs_at=0, difference="")
+                self._show()
+
+    def _is_kept(self, at: int) -> None:
+        """If the chosen state contradicts what callers were told, a finding goes on saying so."""
+        drift, name = self.drift.drift, self._loop.raft.node_id
+        if 0 < drift.since <= at:  # A restarted node reads the record again.
+            if drift.count:
+                self._note(drift.first, f"{described(name, drift)}, and an operator has kept it")
+            self.drift.begin_after(at)
 
     def _abandoned(self, index: int) -> None:
         staging = self._staging
@@ -208,141 +223,157 @@ class Witness(LoopObserver):
         self._check()
         self._staging.wake()
 
-    def _agrees(self, index: int, own: int, known: Outcomes | Ballot) -> bool:
-        if index <= self._docket.record.split_index:
+    def _agrees(self, index: int, own: int, known: Outcomes | Report) -> bool:
+        if index <= self._lookahead.record.split_index:
             return True
         return agree(own, known.marks.get(index, 0), same_build=known.build == self._program.build)
 
     def _check(self) -> None:
         """Compare this node's outcomes with the cluster's, as far as both are known."""
         unsettled, staging = self._unsettled, self._staging
-        while self._known and not self._repair.standing.differs_at:
+        while self._known and not self._file.standing.differs_at:
             known = self._known.first()
             marks = known.marks
             while unsettled and unsettled[0][0] <= known.through:
                 index, own = unsettled[0]
-                if own != marks.get(index, 0) and not self._agrees(index, own, known):
-                    return self._differs(index, known)
+                if own != (theirs := marks.get(index, 0)):
+                    if not self._agrees(index, own, known):
+                        return self._differs(index, known)
+                    if not is_known(theirs):
+                        self.drift.compare(index, own, theirs, is_scan=index in self._lookahead.scans)
                 unsettled.popleft()
-            if not known.firm:
-                self._weak_through = known.through
             if known.through > staging.reached_index:
                 break
             self._known.drop_first()
         if (failure := staging.failure) and self._fails_alone(failure) and not self._loop.applier.stalled:
+            is_firm = not self._known or self._known.first().firm
+            self._has_lost(failure.index, f"apply has raised at entry {failure.index}", is_firm=is_firm)
             self._show()
         return None
 
     def _fails_alone(self, failure: CannotApply) -> bool:
         # An announcement can overtake the record that abandons the entry.
-        is_settled = failure.index <= self._known.through and self._docket.read_index >= self._needs_reading
+        is_settled = failure.index <= self._known.through and self._lookahead.read_index >= self._needs_reading
         return is_settled and bool(failure.error) and self.survives(failure)
 
     # -- giving way ---------------------------------------------------------------------------------
 
     def _differs(self, index: int, known: Outcomes) -> None:
-        scans, same_build = self._docket.scans, known.build == self._program.build and index > self._inherited
-        difference = f"{subject_of(index, scans)} is not the cluster's"
-        if not same_build:
+        if self._staging.host.damage is not None:  # The node lacks its state, which explains the difference.
+            return
+        difference = f"{subject_of(index, self._lookahead.scans)} is not the cluster's"
+        if known.build != self._program.build:
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
             difference += f", which came from another program{library}"
-        # If a command gives another outcome on each fresh copy, then the program is not deterministic.
-        repeats = index not in scans and self._repair.standing.copies >= COPIES_MAX
-        doubts = not known.firm and self._loop.raft.is_voter and index not in self._docket.abandoned
-        doubts &= not self._is_edited()
-        # Another build can explain another outcome. It cannot explain other rows after the same outcomes.
-        self.give_way(index, difference, disputes=(same_build or index in scans) and (repeats or doubts))
+        self._has_lost(index, difference, is_firm=known.firm)
+        self.give_way(index, difference)
+
+    def outvoted(self, index: int, difference: str) -> None:
+        """A majority has another digest. Each copy makes a scan begin, so a confirmed scan has confirmed them all."""
+        record = self._lookahead.record
+        self._has_lost(index, difference, is_firm=record.compared_index == record.pass_index)
+        self.give_way(index, difference)
+
+    def _has_lost(self, index: int, difference: str, *, is_firm: bool) -> None:
+        if not is_firm:
+            lost = f"{self._loop.raft.node_id} has given way to a tie, a minority or an unconfirmed copy"
+            self._note(index, f"{lost}, and may have been right: {difference}")
+        self.verify(index, lambda: None)
+
+    def _note(self, index: int, reason: str) -> None:
+        if self._file.standing.overruled is None:
+            self._file.store(overruled=Overruled(index, reason), overruled_at=self._lookahead.read_index)
+
+    def verify(self, index: int, is_sound: Callable[[], None]) -> None:
+        """Verify the checksums once for each disputed entry. If they are wrong, the node lacks its state."""
+
+        def verified(_: None) -> None:
+            self._verifying, self._verified, self._vote_at = 0, index, 0
+            self.verify(index, is_sound)
+
+        if self._verified != index and not self._verifying:
+            self._verifying = index
+            self._staging.host.verify(verified)
+        elif self._verified == index and self._staging.host.damage is None:
+            is_sound()
 
     def _applied_anyway(self, index: int) -> None:
-        if index > self._docket.record.split_index:
+        if index > self._lookahead.record.split_index:
             self.give_way(index, f"entry {index} was applied, and the cluster has abandoned it")
 
-    def give_way(self, index: int, difference: str, *, disputes: bool = False) -> None:
-        if not self._repair.standing.differs_at:
-            self._repair.differs(index, difference, disputes=disputes)
+    def give_way(self, index: int, difference: str) -> None:
+        if not self._file.standing.differs_at:
+            _LOG.error("state_differs", index=index, reason=difference, next_step="fencepost explain STATE_DIVERGED")
+            self._file.store(differs_at=index, difference=difference)
             self._show()
 
     def _show(self) -> None:
         """Bring the machine's condition up to date, and ask for a copy if one would help."""
-        standing, failure, may_copy = self._repair.standing, self._staging.failure, self._repair.may_copy
+        standing, failure = self._file.standing, self._staging.failure
         waits = "this node waits for a copy of the state"
-        if standing.disputes:
-            waits = "no majority confirms the cluster's state, so this node waits for a verdict"
-        elif not may_copy:
-            waits = f"{COPIES_MAX} copies have not helped, so this node waits until a member's program changes"
+        self._is_pausing, self._vote_at = not self.pause.is_over, 0
+        if self._is_pausing:
+            waits = "its last copy has not helped, so this node pauses before it takes another"
         if standing.differs_at:
-            index = min(standing.differs_at, self._docket.read_index)
-            self._staging.give_way(f"its state differs: {standing.difference}; {waits}", index, wants_copy=may_copy)
+            index = min(standing.differs_at, self._lookahead.read_index)
+            reason = f"its state differs: {standing.difference}; {waits}"
+            self._staging.give_way(reason, index, wants_copy=not self._is_pausing)
         elif failure is not None and self._fails_alone(failure):
             reason = f"{failure}; {waits}" if failure.copy_helps else str(failure)
-            self._staging.give_way(reason, failure.index, wants_copy=may_copy and failure.copy_helps)
+            self._staging.give_way(reason, failure.index, wants_copy=failure.copy_helps and not self._is_pausing)
         else:
+            self._is_pausing = False
             self._staging.is_sound()
-        self._vote_at = 0
+
+    def add_to(self, facts: NodeFacts) -> None:
+        facts.overruled = self._file.standing.overruled
+        if self._lookahead.record.split:
+            facts.drift, facts.tables = self.drift.drift, self.drift.tables
 
     # -- voting -------------------------------------------------------------------------------------
 
-    def ballot(self, decided: int) -> Ballot:
+    def report(self, decided: int) -> Report:
         """``decided`` is the index up to which the leader needs no marks."""
-        applier, staging, standing = self._loop.applier, self._staging, self._repair.standing
-        after, failure = max(self._marks_after, decided), staging.failure
+        applier, staging, standing = self._loop.applier, self._staging, self._file.standing
+        after, staged, failure = max(self._marks_after, decided), staging.reached_index, staging.failure
         marks = behind(self._marks, after)
-        admitted, _ = self._docket.program_at(staging.reached_index + 1)
-        is_wrong = standing.differs_at > 0
-        if is_wrong:
-            marks, failure = {index: mark for index, mark in marks.items() if index <= applier.last_applied}, None
-        return Ballot(
+        is_damaged = staging.host.damage is not None
+        if is_damaged or standing.differs_at:  # Such a node takes back what it has not applied.
+            staged, failure = applier.last_applied, None
+        admitted, _ = self._lookahead.program_at(staged + 1)
+        if staged < staging.reached_index or not (self._unsettled or (admitted and admitted.votes)):
+            marks = {index: mark for index, mark in marks.items() if index <= applier.last_applied}
+        return Report(
             after=after,
             applied=applier.last_applied,
-            staged=applier.last_applied if is_wrong else staging.reached_index,
+            staged=staged,
             marks=marks,
-            read_index=self._docket.read_index,
-            firm=self._weak_through <= after and not self.is_applied_alone(),
-            votes=bool(self._unsettled) or bool(admitted and admitted.votes),
-            able=not applier.stalled,
+            read_index=self._lookahead.read_index,
+            able=not (applier.stalled or is_damaged),
             build=self._program.build,
-            source=self._source(),
             copied_at=standing.copied_at,
-            failed_index=failure.index if failure else 0,
-            failed_version=failure.version if failure else 0,
-            error=failure.error if failure else "",
-            abandons=failure is not None and self.survives(failure),
-            differs_at=standing.differs_at,
-            difference=standing.difference,
-            disputes=standing.disputes,
+            failure=Failure(failure.index, failure.version, failure.error, self.survives(failure))
+            if failure
+            else Failure(),
+            differs_at=0 if is_damaged else standing.differs_at,
+            difference="" if is_damaged else standing.difference,
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
-            inherits=bool(marks) and next(iter(marks)) <= self._inherited,
-            is_edited=self._is_edited(),
+            is_provisional=self.is_applied_alone(),
         )
-
-    @property
-    def last_command(self) -> int:
-        return self._staging.last_proposal
 
     def is_applied_alone(self) -> bool:
         return bool(self._unsettled) and self._unsettled[0][0] <= self._loop.applier.last_applied
-
-    def is_firm_since(self, index: int) -> bool:
-        return self._from < index and self._weak_through < index
-
-    def _source(self) -> str:
-        standing = self._repair.standing
-        return standing.source if standing.copied_at >= self._docket.record.compared_index else ""
-
-    def _is_edited(self) -> bool:
-        """Before the first scan this says nothing, because no file of an older release has checksums."""
-        return 0 < self._docket.record.compared_index < self._edited_at
 
     def _vote(self) -> None:
         raft = self._loop.raft
         self._vote_at, self._owes_vote = self._loop.now() + raft.options.heartbeat_interval, False
         if raft.role is Role.LEADER:
-            self._judge()
+            self._decide()
             return
-        admitted = self._docket.record.admitted
-        has_news = self._unsettled or self._staging.failure or self._repair.standing.differs_at
+        admitted = self._lookahead.record.admitted
+        has_news = self._unsettled or self._staging.failure or self._file.standing.differs_at
         if raft.leader and admitted and (admitted.votes or has_news):
-            self._send(raft.leader, self.ballot(self._told))
+            self._members.send([raft.leader], self.report(self._told))
 
     def _drop_marks(self, through: int) -> None:
         if through > self._marks_after:
@@ -357,22 +388,24 @@ class Witness(LoopObserver):
         self._loop.lazy.is_spare = False
 
     def restored(self, snapshot: Snapshot) -> None:
-        if snapshot.last_index > self._docket.read_index:
-            self._docket.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)
-            self._known.continue_from_docket()
+        if snapshot.last_index > self._lookahead.read_index:
+            self._lookahead.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)
+            self._known.continue_from_lookahead()
         self._begin(snapshot.last_index)
+        if self._program.compares:  # Otherwise no scan would ever confirm the copy.
+            self._file.store(copied_at=snapshot.last_index)
 
     def before_turn_ends(self, now: int) -> None:
         if now < self._vote_at:
             if self._owes_vote and not self._staging.busy:  # The rest of a cut batch has not been able to begin.
                 self._vote()
             return
-        raft, may_copy = self._loop.raft, self._repair.may_copy
-        self._repair.review(is_sound=not self._loop.applier.stalled)
-        if self._repair.may_copy != may_copy:
+        raft = self._loop.raft
+        self.pause.look()
+        if self._is_pausing and self.pause.is_over:
             self._show()
         self._drop_marks(min(raft.log.previous_index, self._loop.applier.last_applied))
-        self._docket.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
+        self._lookahead.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
         self.skipped = {index for index in self.skipped if index > raft.log.previous_index}
         self._vote()
         if raft.commit_needs_copy:

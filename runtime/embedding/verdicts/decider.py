@@ -1,13 +1,13 @@
-"""The leader's side of the votes: it gathers the ballots, asks ``decide``, and announces and records the verdicts."""
+"""The leader's side of the votes: it gathers the reports, asks ``decide``, and announces and records the verdicts."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from itertools import islice
 
 from ....base.logs import get_logger
 from ....raft.core.events import Role, RoleChange, Spare
-from ....raft.core.messages import Ballot, Outcomes
 from ....raft.core.quorum import quorum_value
 from ....raft.node.apply.verdicts import Abandoned, Settled, Split, Verdict
 from ....raft.node.loop import RaftLoop
@@ -15,70 +15,95 @@ from ....raft.node.observers import LoopObserver
 from ...peer_reports import PeerReports
 from ...ports import PeerNetwork
 from ..applying.marks import Marks, behind, pack
-from .decide import Settle, Tally, Wait, decide, split_for
-from .docket import Docket
+from ..hosts.staging import Staging
+from .checker import Checker
+from .decide import Decision, Settle, Tally, Verify, Wait, decide, split_for
+from .lookahead import Lookahead
 from .members import Members
+from .messages import Failure, Outcomes, Prompt, Report, Step
 from .recorder import Recorder
+from .rejoining import Rejoining
 from .stalling import REPORT_LIFE_TIMEOUTS
-from .witness import Witness
 
 _LOG = get_logger("fencepost.embedding")
 
 PATIENCE_TIMEOUTS = 3
 """For how many election timeouts the leader waits for a vote. It then ignores that voter until it catches up."""
 TIE_TIMEOUTS = 10
-"""The same if the vote could decide between states that differ."""
+"""The same if the vote could decide between states that differ. A follower has twice as long to verify its file."""
 RECORD_HEARTBEATS = 2
 """Outcomes that were announced are recorded after this many heartbeats."""
 _RECORD_BYTES_OF_MARK = 24
 
 
-class Judge(LoopObserver):
+class Decider(LoopObserver):
     def __init__(
-        self, loop: RaftLoop, docket: Docket, witness: Witness, members: Members, network: PeerNetwork
+        self,
+        loop: RaftLoop,
+        staging: Staging,
+        lookahead: Lookahead,
+        checker: Checker,
+        members: Members,
+        network: PeerNetwork,
     ) -> None:
-        self._loop, self._docket, self._witness, self._members = loop, docket, witness, members
-        self._send = network.send
-        self._recorder = Recorder(loop, docket)
-        self._heard = PeerReports[Ballot](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
+        self._loop, self._staging, self._lookahead = loop, staging, lookahead
+        self._checker, self._members = checker, members
+        self._recorder = Recorder(loop, lookahead)
+        self._heard = PeerReports[Report](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
         self._look_at = 0
         self._is_deciding = False
         self._spare = frozenset[str]()
+        """The followers that the last majority did not need. They may collect entries before they stage them."""
         self._begin()
 
     def _begin(self) -> None:
-        self._decided = self._needs_record = self._record_at = 0
+        self.rejoining = Rejoining(self._loop, self._members)
+        self._decided = 0
+        """Every entry up to this index has its outcome. The log's records follow a moment later."""
         self._unrecorded: list[Outcomes] = []
-        self._waiting = (0, 0)
-        """The entry whose votes are awaited, and since when."""
-        self._ignored: set[str] = set()
-        self._is_urgent = self._has_majority = False
+        """The outcomes up to ``_decided`` that no committed record has yet, in order."""
+        self._needs_record = self._record_at = 0
+        """The log must get a record up to this index, at this time. Entries of other kinds need none."""
+        self._is_urgent = False
+        """Whether callers wait for that record, so that it is appended at once."""
         self._awaits_record = False
         """Whether a verdict is on its way into the log, or has had to wait for another. Nothing may overtake it."""
         self._staged: dict[str, int] = {}
+        """How far each node has staged. This is much cheaper to count than the reports."""
+        self._has_majority = False
+        """Whether a majority has settled the last entry, as it usually does."""
+        self._waiting = (0, 0)
+        """The entry for which the leader waits, and since when."""
+        self._slow: set[str] = set()
+        self._verified: dict[str, int] = {}
+        """These two are explained in ``Tally``."""
 
     def role_changed(self, change: RoleChange) -> None:
         self._begin()
         self._spare_all_but(self._loop.raft.peers)
 
-    def heard(self, peer: str, ballot: Ballot) -> None:
-        self._heard.put(peer, ballot)
-        if ballot.staged >= self._decided:
-            self._ignored.discard(peer)
-        self.staged(peer, ballot.staged, is_usual=ballot.able and not ballot.failed_index)
+    def heard(self, peer: str, report: Report) -> None:
+        self._heard.put(peer, report)
+        self.staged(peer, report.staged, is_usual=report.able and not report.failure.entry)
 
     def staged(self, node: str, index: int, *, is_usual: bool) -> None:
         """Counting the votes takes long. While majorities decide, it can wait until a majority has more to say."""
         self._staged[node] = index
+        if index >= self._decided:
+            self._slow.discard(node)
         if is_usual and self._has_majority:
             if quorum_value(self._loop.raft.configuration, self._staged) > self._decided:
                 self.look()
         elif index > self._decided or not is_usual:
             self.look()
 
-    def ballots(self) -> dict[str, Ballot]:
-        """The latest ballot of each member that has sent one, including this node."""
-        return self._heard.current() | {self._loop.raft.node_id: self._witness.ballot(self._decided)}
+    def verified(self, node: str, index: int) -> None:
+        self._verified[node] = index
+        self.look()
+
+    def reports(self) -> dict[str, Report]:
+        """The latest report of each member that has sent one, including this node."""
+        return self._heard.current() | {self._loop.raft.node_id: self._checker.report(self._decided)}
 
     def before_turn_ends(self, now: int) -> None:
         if self._loop.raft.role is not Role.LEADER:
@@ -97,11 +122,15 @@ class Judge(LoopObserver):
         self.look()
         self._record_at = 0
         self._record()
-        return not self._may_decide() or self._needs_record <= self._docket.record.settled
+        return not self._may_decide() or self._needs_record <= self._lookahead.record.settled
 
     def _may_decide(self) -> bool:
-        raft, docket = self._loop.raft, self._docket
-        return raft.role is Role.LEADER and docket.read_index >= raft.term_start_index and bool(docket.record.admitted)
+        raft, lookahead = self._loop.raft, self._lookahead
+        return (
+            raft.role is Role.LEADER
+            and lookahead.read_index >= raft.term_start_index
+            and bool(lookahead.record.admitted)
+        )
 
     # -- deciding -----------------------------------------------------------------------------------
 
@@ -112,7 +141,7 @@ class Judge(LoopObserver):
             return
         self._is_deciding, self._awaits_record = True, False
         try:
-            self._decided = max(self._decided, self._docket.record.settled)
+            self._decided = max(self._decided, self._lookahead.record.settled)
             while self._follow(decide(tally := self._tally()), tally):
                 pass
         finally:
@@ -120,56 +149,53 @@ class Judge(LoopObserver):
         self._record()
 
     def _tally(self) -> Tally:
-        raft, members, ballots = self._loop.raft, self._members, self.ballots()
+        raft, members, reports = self._loop.raft, self._members, self.reports()
         voters, absent = members.voters(), members.disconnected()
         awaited = [
             node
             for node in voters
             if not (node in absent or raft.waits_for_copy(node))
-            and (ballots[node].able if node in ballots else members.has_machine(node))
+            and (reports[node].able if node in reports else members.has_machine(node))
         ]
         # A copy that is on its way needs no verdict, so its follower may soon break a tie, as an absent voter may.
         receiving = [node for node, each in raft.progress.items() if each.sending.snapshot]
-        # A ballot from before the latest abandonment may count on that entry.
-        entry, record = self._docket.last_abandonment
-        for node, each in ballots.items() if entry > self._decided else ():
+        # A report from before the latest abandonment may count on that entry.
+        entry, record = self._lookahead.last_abandonment
+        for node, each in reports.items() if entry > self._decided else ():
             if each.read_index < record and each.staged >= entry:
                 marks = {index: mark for index, mark in each.marks.items() if index < entry}
-                ballots[node] = each._replace(staged=entry - 1, marks=marks, failed_index=0)
-        voted = {node: ballots[node] for node in voters if node in ballots}
+                reports[node] = each._replace(staged=entry - 1, marks=marks, failure=Failure())
         return Tally(
             leader=raft.node_id,
             configuration=raft.configuration,
-            ballots=voted,
+            reports={node: reports[node] for node in voters if node in reports},
             awaited=awaited,
-            slow=self._ignored,
+            slow=self._slow,
+            verified=self._verified,
             absent=[node for node in voters if node in absent or node in receiving],
-            same_build=len(members.builds(voters)) == 1 and not any(each.inherits for each in voted.values()),
+            same_build=len(members.builds(voters)) == 1,
             # After an operator has chosen a state, votes on earlier entries can still arrive from the other states.
-            compares=not self._docket.record.split and self._decided >= self._docket.record.split_index,
+            compares=not self._lookahead.record.split and self._decided >= self._lookahead.record.split_index,
+            compared_index=self._lookahead.record.compared_index,
             decided=self._decided,
-            abandoned=self._docket.abandoned,
+            abandoned=self._lookahead.abandoned,
             term_start=raft.term_start_index,
-            scans=self._docket.scans,
-            abandoned_at=self._docket.abandoned_at,
+            scans=self._lookahead.scans,
+            abandoned_at=self._lookahead.abandoned_at,
         )
 
-    def _follow(self, decision: Settle | Abandoned | Split | Wait | None, tally: Tally) -> bool:
+    def _follow(self, decision: Decision, tally: Tally) -> bool:
         """Returns whether more may be left to decide."""
         if isinstance(decision, Wait):
-            now = self._loop.now()
-            if self._waiting[0] != decision.entry:
-                self._waiting = decision.entry, now
-            timeouts = TIE_TIMEOUTS if decision.is_tie else PATIENCE_TIMEOUTS
-            if now < self._waiting[1] + timeouts * self._loop.raft.options.election_timeout:
+            if not self._has_waited(decision, TIE_TIMEOUTS if decision.is_tie else PATIENCE_TIMEOUTS):
                 return False
-            reached = {node: max(each.staged, each.failed_index) for node, each in tally.ballots.items()}
-            self._ignored |= {node for node in tally.awaited if reached.get(node, 0) < decision.entry}
-            self._ignored.discard(tally.leader)
-            decision = decision.otherwise
+            self._slow.update(decision.nodes)
+            return self._follow(decision.otherwise, tally)
+        if isinstance(decision, Verify):
+            return self._verify(decision)
         if isinstance(decision, Settle):
             self._settle(decision)
-            ahead = {node: max(each.staged, each.failed_index) for node, each in tally.ballots.items()}
+            ahead = {node: max(each.staged, each.failure.entry) for node, each in tally.reports.items()}
             reach = quorum_value(tally.configuration, ahead) if self._has_majority else max(ahead.values())
             return reach > self._decided
         if decision is not None:
@@ -177,23 +203,42 @@ class Judge(LoopObserver):
             self._record(decision)
         return False
 
+    def _has_waited(self, decision: Wait | Verify, timeouts: int) -> bool:
+        """Whether the leader has waited this many election timeouts for the decision's entry."""
+        now = self._loop.now()
+        if self._waiting[0] != decision.entry:
+            self._waiting = decision.entry, now
+        return now >= self._waiting[1] + timeouts * self._loop.raft.options.election_timeout
+
+    def _verify(self, verify: Verify) -> bool:
+        """Returns whether no voter is left to wait for. The leader's state is about to win, so it takes any time."""
+        own, index = self._loop.raft.node_id, verify.entry
+        is_late = self._has_waited(verify, 2 * TIE_TIMEOUTS)
+        for node in verify.nodes:
+            if node == own:
+                self._checker.verify(index, partial(self.verified, own, index))
+            elif is_late or not self._members.takes_prompts(node):
+                self._verified[node] = index
+            else:
+                self._members.prompt([node], Prompt(Step.VERIFY, index))
+        return all(self._verified.get(node) == index for node in verify.nodes)
+
     def _settle(self, settle: Settle) -> None:
         # The voters may have read more than this node, whose own log can be behind what is committed.
         if settle.needed is not None:
-            self._spare_all_but(settle.needed if settle.at_once and settle.outcomes.firm else self._loop.raft.peers)
+            self._spare_all_but(settle.needed if settle.at_once else self._loop.raft.peers)
         outcomes = settle.outcomes._replace(read_index=self._loop.raft.commit_index, spare=self._spare)
-        self._decided, self._has_majority = outcomes.through, outcomes.firm
-        if outcomes.marks or self._witness.last_command > self._needs_record:
-            if self._needs_record <= self._docket.record.settled:
+        self._decided, self._has_majority = outcomes.through, settle.at_once or bool(settle.needed)
+        if outcomes.marks or self._staging.last_proposal > self._needs_record:
+            if self._needs_record <= self._lookahead.record.settled:
                 self._record_at = self._loop.now() + RECORD_HEARTBEATS * self._loop.raft.options.heartbeat_interval
             self._needs_record = outcomes.through
         self._keep(outcomes)
         if not settle.at_once:
             self._needs_record, self._is_urgent = outcomes.through, True
-        elif (admitted := self._docket.record.admitted) and admitted.votes:
-            for peer in filter(self._members.has_machine, self._loop.raft.peers):
-                self._send(peer, outcomes)
-            self._witness.told(self._loop.raft.node_id, outcomes)
+        elif (admitted := self._lookahead.record.admitted) and admitted.votes:
+            self._members.send(filter(self._members.has_machine, self._loop.raft.peers), outcomes)
+            self._checker.told(self._loop.raft.node_id, outcomes)
 
     def _spare_all_but(self, needed: Collection[str]) -> None:
         """A spare follower still votes, only later. So if a needed one fails, that delays one batch."""
@@ -214,7 +259,7 @@ class Judge(LoopObserver):
     def _record(self, *others: Verdict) -> None:
         if not self._recorder.is_ready:
             return
-        settled = self._docket.record.settled
+        settled = self._lookahead.record.settled
         self._unrecorded = [each for each in self._unrecorded if each.through > settled]
         self._is_urgent &= self._needs_record > settled
         is_due = self._is_urgent or others or self._loop.now() >= self._record_at
@@ -227,26 +272,27 @@ class Judge(LoopObserver):
                 _LOG.error("replicas_split", reason=each.what, next_step="fencepost explain STATE_DIVERGED")
 
     def _next_record(self, settled: int) -> Settled:
-        """Join the oldest ranges for as long as they have one build, and fit in an entry."""
+        """Join the oldest ranges for as long as they are equally firm, have one build, and fit in an entry."""
         first, *rest = self._unrecorded
         marks: Marks = dict(first.marks)
-        after, through, firm = max(first.known_after, settled), first.through, first.firm
+        after, through = max(first.known_after, settled), first.through
         for each in rest:
-            if each.known_after > each.after or (each.build != first.build and each.marks):
+            if each.known_after > each.after or (each.marks and (each.build, each.firm) != (first.build, first.firm)):
                 break
             marks |= each.marks
-            through, firm = each.through, firm and each.firm
+            through = each.through
         marks = behind(marks, after)
         if len(marks) > (fitting := max(self._loop.raft.options.entry_bytes_max // _RECORD_BYTES_OF_MARK - 10, 1)):
             marks = dict(islice(marks.items(), fitting))
             through = max(marks)
-        return Settled(after, through, pack(after, marks), first.build, firm)
+        return Settled(after, through, pack(after, marks), first.build, first.firm)
 
     def _look_at_differences(self) -> None:
-        docket = self._docket
+        lookahead = self._lookahead
         if not self._may_decide():
             return
-        if split := split_for(self.ballots(), self._members.voters(), docket.record.split_index):
+        self.rejoining.look(reports := self.reports(), self._staging.last_proposal)
+        if split := split_for(reports, self._members.voters(), lookahead.record.split_index):
             self._record(split)
-        elif skipped := [index for index in self._witness.skipped if index not in docket.abandoned]:
+        elif skipped := [index for index in self._checker.skipped if index not in lookahead.abandoned]:
             self._record(*(Abandoned(index, "") for index in skipped))

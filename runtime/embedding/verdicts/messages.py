@@ -1,0 +1,150 @@
+"""What the nodes tell each other about their machines. The core and the transport carry it as bytes.
+
+Releases since 0.7.0 read these messages, so the order of the encoded fields must not change.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import NamedTuple
+
+import msgspec
+
+from ....raft.core.messages import MachineMessage
+from ..applying.marks import Marks
+
+
+class Failure(NamedTuple):
+    """The entry at which a node's machine has stopped. ``Failure()`` stands for none."""
+
+    entry: int = 0
+    version: int = 0
+    """If the entry is a migration, the version to which it was to lead."""
+    error: str = ""
+    """What ``apply`` has raised. It is empty if the node's ``skip_entries`` lists the entry."""
+    abandons: bool = False
+    """Whether the node lets the cluster abandon the entry. With ``on_error="stop"`` it does not."""
+
+
+class Report(NamedTuple):
+    """What has become of the entries on one node. The node sends it to the leader after each batch and each heartbeat.
+
+    Each report replaces the previous one, so a lost report does no harm.
+    """
+
+    after: int
+    """``marks`` begins behind this index, because the leader has settled the earlier entries."""
+    applied: int
+    """The node has handed out the results up to this index. A new leader therefore settles those as they are."""
+    staged: int
+    """The machine has executed the entries up to this index. Those behind ``applied`` still wait for a verdict."""
+    marks: Marks
+    """The node's votes: the mark of each proposal and scan up to ``staged``."""
+    read_index: int
+    """The node knows the verdicts in the log up to this index. A vote is void if it counts on an entry that a later
+    verdict abandons."""
+    able: bool = True
+    """Whether the node will stage more entries. If it will not, the leader does not wait for its votes."""
+    build: str = ""
+    """The hash of the node's program. Results are compared only between nodes of the same build."""
+    copied_at: int = 0
+    """The index at which the node last took a copy. That copy is unconfirmed until a later scan has compared it."""
+    failure: Failure = Failure()
+    """The node's vote on the entry behind ``staged``, if it could not execute that entry."""
+    differs_at: int = 0
+    """If the node has given way and still has its own state, the index at which that state was found to differ."""
+    difference: str = ""
+    """The same in words, for the operator."""
+    is_watched: bool = False
+    """Whether the node's program reads its state. Such a follower is never made a spare one."""
+    is_provisional: bool = False
+    """Whether the node has applied entries without a verdict, in order to give a copy. Their results are withheld."""
+
+
+class Outcomes(NamedTuple):
+    """The leader has settled the entries from behind ``after`` up to ``through``, and announces that."""
+
+    after: int
+    known_after: int
+    """``marks`` says nothing about the entries up to this one, because no voter still had their marks."""
+    through: int
+    marks: Marks
+    build: str
+    """The program that has computed the marks."""
+    firm: bool
+    """Whether a majority without unconfirmed copies has computed them. Otherwise a node that loses to them says so."""
+    read_index: int
+    """The verdicts on which this rests are in the log up to this index."""
+    spare: frozenset[str] = frozenset()
+    """The followers without which the leader expects to settle the next entries."""
+
+
+class Step(IntEnum):
+    VERIFY = 1
+    """The leader asks a voter to verify its checksums, because the outcome of the entry is disputed."""
+    VERIFIED = 2
+    """The voter answers that it has found no damage."""
+    COPY = 3
+    """The leader asks a voter that has given way to end its pause."""
+
+
+class Prompt(NamedTuple):
+    """It is sent only to a node whose handshake has ``takes_prompts``."""
+
+    step: Step
+    entry: int = 0
+
+
+_REPORT, _OUTCOMES, _PROMPT = range(3)
+_encode = msgspec.msgpack.Encoder().encode
+_decode_outcomes = msgspec.msgpack.Decoder(Outcomes).decode
+_decode_prompt = msgspec.msgpack.Decoder(Prompt).decode
+_decode_report = msgspec.msgpack.Decoder(
+    tuple[
+        int,
+        int,
+        int,
+        Marks,
+        int,
+        bool,
+        bool,
+        bool,
+        str,
+        str,
+        int,
+        int,
+        int,
+        str,
+        bool,
+        int,
+        str,
+        bool,
+        bool,
+        bool,
+        bool,
+    ]
+).decode
+
+
+def encoded(message: Report | Outcomes | Prompt) -> MachineMessage:
+    if not isinstance(message, Report):
+        return MachineMessage(_OUTCOMES if isinstance(message, Outcomes) else _PROMPT, _encode(message))
+    # The constants fill the fields that only release 0.7.0 uses.
+    votes = (*message[:5], not message.is_provisional, True, message.able, message.build, "", message.copied_at)
+    state = (message.differs_at, message.difference, False, message.is_watched, False, False)
+    return MachineMessage(_REPORT, _encode((*votes, *message.failure, *state)))
+
+
+def decoded(message: MachineMessage) -> Report | Outcomes | Prompt | None:
+    """None if the message cannot be read."""
+    try:
+        if message.kind != _REPORT:
+            return _decode_outcomes(message.body) if message.kind == _OUTCOMES else _decode_prompt(message.body)
+        fields = _decode_report(message.body)
+    except (msgspec.DecodeError, UnicodeError):
+        return None
+    after, applied, staged, marks, read_index, is_final, votes, able, build, _, copied_at = fields[:11]
+    if not votes:
+        marks = {index: mark for index, mark in marks.items() if index <= applied}
+    rest = Failure(*fields[11:15]), *fields[15:17], fields[18], not is_final
+    return Report(after, applied, staged, marks, read_index, able, build, copied_at, *rest)

@@ -1,0 +1,49 @@
+"""Lets the voters that have given way vote together again, if no majority exists without them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ....raft.node.loop import RaftLoop
+from .decide import is_majority
+from .members import Members
+from .messages import Prompt, Report, Step
+
+HOLD_TIMEOUTS = 10
+"""For how many election timeouts at most the leader admits no proposals while those voters take their copies."""
+
+
+class Rejoining:
+    """Under load, the leader settles entries alone while a copy is on its way, and the copy then differs from them.
+
+    Its voter would never get to vote. Two nodes with a new release could then not take over, and a program that is not
+    deterministic would never be split. So when one of those voters asks for a copy, the leader holds new proposals
+    back, and tells all of them to take one.
+    """
+
+    def __init__(self, loop: RaftLoop, members: Members) -> None:
+        self._loop, self._members = loop, members
+        self._was_due = False
+        self._out: list[str] = []
+        """The voters for which proposals are held back, until ``_ends_at``."""
+        self._ends_at = 0
+
+    @property
+    def holds(self) -> bool:
+        return bool(self._out) and self._loop.now() < self._ends_at
+
+    def look(self, reports: Mapping[str, Report], last_proposal: int) -> None:
+        """The leader calls this regularly. ``last_proposal`` is the last proposal that it has staged."""
+        raft, voters = self._loop.raft, self._members.voters()
+        unable = {node: each for node, each in reports.items() if node in voters and not each.able}
+        out = [node for node, each in unable.items() if each.differs_at or each.failure.error]
+        is_due = any(map(raft.waits_for_copy, out)) and not is_majority(raft.configuration, {*voters}.difference(out))
+        if is_due and not self._was_due and not self.holds and raft.node_id not in unable:
+            self._out, self._ends_at = out, self._loop.now() + HOLD_TIMEOUTS * raft.options.election_timeout
+        self._was_due = is_due
+        if self.holds:
+            # A copy from before the last admitted proposals may differ again. The next one is then the last.
+            self._members.prompt(out, Prompt(Step.COPY))
+            back = [node for node, each in reports.items() if each.able and each.staged >= last_proposal]
+            if {*back}.issuperset(self._out):
+                self._out = []

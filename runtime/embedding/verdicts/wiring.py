@@ -1,0 +1,124 @@
+"""Puts the parts together that decide about one node's machine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+from ....api.handlers.levels import FeatureLevels
+from ....api.handlers.transfer import TransferCalls
+from ....base.errors import Busy
+from ....outbox.health.facts import Stranded
+from ....outbox.state.codec import Enqueued
+from ....raft.core.entry import Entry
+from ....raft.core.events import Role
+from ....raft.core.messages import MachineMessage, Stalled
+from ....raft.node.apply.staging import Phase
+from ....raft.ports import Randomness
+from ...ports import PeerNetwork
+from ..hosts.interface import Site
+from ..hosts.lag import LAGS, LagWatch
+from ..hosts.staging import Staging
+from .checker import Checker
+from .decider import Decider
+from .gate import ProgramGate
+from .lookahead import Lookahead
+from .members import Members
+from .messages import Outcomes, Prompt, Report, Step, decoded
+from .repair import StandingFile
+from .scans import Scans
+from .stalling import StallWatch
+
+RECORD_WAIT_S = 0.5
+"""How long a planned stop waits for the last outcomes to be recorded."""
+_RECORD_POLL_S = 0.005
+
+
+class Verdicts:
+    """Every node reads the verdicts in its log (``lookahead``), and compares its outcomes with them (``checker``).
+
+    The leader also makes the verdicts (``decider``), and admits the proposals (``gate``).
+    """
+
+    def __init__(
+        self,
+        site: Site,
+        staging: Staging,
+        network: PeerNetwork,
+        levels: FeatureLevels,
+        transfers: TransferCalls,
+        randomness: Randomness,
+    ) -> None:
+        loop, program = site.loop, staging.applier.program
+        self._site, self._staging = site, staging
+        members = self.members = Members(loop, network, program.abilities())
+        lookahead = self.lookahead = Lookahead(loop.raft, loop.applier.cluster.machine)
+        file = StandingFile(site.directory, keeps_files=staging.keeps_files)
+        checker = self.checker = Checker(loop, staging, lookahead, file, members, self._own_vote, self._reports)
+        self.decider: Decider = Decider(loop, staging, lookahead, checker, members, network)
+        self.gate = ProgramGate(loop, staging, lookahead, members, site.directory, network, levels)
+        self.stalls = StallWatch(loop, staging, checker.survives, network, transfers, randomness)
+        loop.listen(MachineMessage, self._heard)
+        loop.listen(Stalled, self.stalls.heard)
+        for observer in (checker, checker.drift, self.decider, self.gate, self.stalls):
+            loop.observe(observer)
+        if program.compares:
+            loop.observe(Scans(loop, staging, lookahead, self.decider, members))
+        if staging.keeps_files or program.abandons:
+            loop.observe(LagWatch(loop, site.directory.shortage))
+
+    def _heard(self, peer: str, data: MachineMessage) -> None:
+        match message := decoded(data):
+            case Report():
+                self.decider.heard(peer, message)
+            case Outcomes():
+                self.checker.told(peer, message)
+            case Prompt(Step.VERIFIED, index):
+                self.decider.verified(peer, index)
+            case Prompt(Step.VERIFY, index):
+                self.checker.verify(index, partial(self.members.prompt, [peer], Prompt(Step.VERIFIED, index)))
+            case Prompt(Step.COPY):
+                self.checker.pause.end()
+
+    def admits(self, proposal: bytes) -> bool:
+        """Whether the leader may append this proposal now. Raises like :meth:`ProgramGate.admits`."""
+        if self.decider.rejoining.holds:
+            raise Busy("most voters are taking a copy of the state")
+        return self.gate.admits(proposal)
+
+    def _own_vote(self) -> None:
+        loop, staging = self._site.loop, self._staging
+        is_usual = staging.failure is None and not loop.applier.stalled
+        self.decider.staged(loop.raft.node_id, staging.reached_index, is_usual=is_usual)
+
+    def _reports(self) -> dict[str, Report]:
+        return self.decider.reports()
+
+    def stranded(self) -> Stranded | None:
+        """None unless this leader waits for a copy of the state that no connected voter can give."""
+        loop = self._site.loop
+        if loop.raft.role is not Role.LEADER or loop.applier.condition.phase is not Phase.MISSING:
+            return None
+        voters, absent = self.members.voters(), self.members.disconnected()
+        stalled = [node for node, report in self.stalls.reports().items() if not report.reason.startswith(LAGS)]
+        present = [node for node in voters if node not in absent]
+        reports = {node: each for node, each in sorted(self.decider.reports().items()) if node in present}
+        if any(node not in stalled for node in present) or any(each.able for each in reports.values()):
+            return None
+        return Stranded(
+            absent=[node for node in voters if node in absent],
+            differing=[node for node, each in reports.items() if each.differs_at],
+            failing=[node for node, each in reports.items() if each.failure.entry],
+        )
+
+    def start(self, older: Iterable[Entry], to_outbox: Callable[[Sequence[Enqueued]], None]) -> None:
+        """``older`` are the cluster's entries that recovery has left on disk."""
+        self._staging.start(self._site, self.checker, older, to_outbox)
+
+    async def before_stop(self) -> None:
+        """Otherwise the next release could enqueue something for the last entries, when it replays them."""
+        now = self._site.loop.event_loop.time
+        deadline = now() + RECORD_WAIT_S
+        while not (self._site.loop.stopped or self.decider.record_now()) and now() < deadline:  # noqa: ASYNC110 - brief
+            await asyncio.sleep(_RECORD_POLL_S)
