@@ -78,18 +78,23 @@ async def test_a_failed_migration_succeeds_once_the_data_is_corrected_and_the_fi
 
 async def test_split_replicas_become_equal_after_a_corrected_release_and_a_choice(tmp_path):
     async with three(careless, folder=tmp_path, http=True) as fleet:
+        await fleet.transfer_leadership("n1")
         await propose(fleet, "a", "b")
         assert "fencepost machine keep NODE" in await cli(fleet, *STRICT, exits=8)
         assert "fencepost_machine_split 1.0" in await metrics(fleet)
         await release(fleet, first)
-        chosen = await fleet.follower()
+        chosen = "n2"
         wanted = await rows(fleet, chosen)
-        assert wanted != await rows(fleet, await fleet.leader())
+        assert wanted != await rows(fleet, "n1")
 
         assert "--yes" in await cli(fleet, "machine", "keep", chosen, exits=2)
         assert json.loads(await cli(fleet, "machine", "status", "-o", "json"))["findings"]["split"]
+        assert "the table notes differs" in await cli(fleet, "machine", "keep", chosen, "--dry-run")
+        assert "the table notes differs" in await cli(fleet, "machine", "dismiss", exits=6)
         assert f"kept the state of {chosen}" in await cli(fleet, "machine", "keep", chosen, "--yes")
         await shows(fleet, "a majority agrees", "machine", "status")
+        assert "2 acknowledged proposals" in await cli(fleet, *STRICT, exits=8)
+        await cli(fleet, "machine", "dismiss")
         await becomes_healthy(fleet)
         assert [await rows(fleet, name) for name in fleet.names] == [wanted] * 3
         await propose(fleet, "c")

@@ -11,12 +11,12 @@ from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
-    MachineMessage,
     ClockQuery,
     ClockReading,
     InstallSnapshot,
     InstallSnapshotResponse,
     MachineDigest,
+    MachineMessage,
     Message,
     NodeReport,
     PreVote,
@@ -67,11 +67,16 @@ MESSAGES: list[Message] = [
     ClockQuery(5),
     NodeReport(b"\x81\xa4node\xa2n1"),
     Stalled("entry 7 cannot be applied", 7, False, True),
-    *(MachineMessage(kind, b"\x92\x01\x07") for kind in range(3)),
+    *(MachineMessage(kind, b"\x92\x01\x07") for kind in range(2)),
     ClockReading(5, 1_700_000_000_000_000_000),
     SnapshotWanted(3, 40),
     StateDigest(2000, [MachineDigest(2, bytes(range(9))), MachineDigest(3, b"")]),
 ]
+
+
+def frame_type_of(message):
+    return FrameType(39 + message.kind if type(message) is MachineMessage else codec._MESSAGE_FRAME[type(message)])
+
 
 ANSWERS = [
     Answer(1, AnswerStatus.DONE, 9, 3, True, "succeeded", b'{"rows":1}', "", ""),
@@ -97,7 +102,7 @@ BODIES: list[tuple[FrameType, Any, bytes]] = [
     ),
     (FrameType.PING, codec.Ping(5), codec.encode_ping(5)),
     (FrameType.PONG, codec.Pong(5), codec.encode_pong(5)),
-    *((FrameType(codec._MESSAGE_FRAME[type(m)]), m, codec.encode_message(m)) for m in MESSAGES),
+    *((frame_type_of(m), m, codec.encode_message(m)) for m in MESSAGES),
     (
         FrameType.SUBMIT,
         [SubmitRequest(1, Wait.DONE, b"abc"), SubmitRequest(2, Wait.COMMITTED, b"")],

@@ -61,8 +61,7 @@ class FrameType(IntEnum):
     """Sent only to peers that announced ``reports``."""
     MACHINE_REPORT = 39
     MACHINE_OUTCOMES = 40
-    MACHINE_PROMPT = 41
-    """These three carry the kinds of ``MachineMessage``, in order, from feature level 7."""
+    """These two carry the kinds of ``MachineMessage``, in order, from feature level 7."""
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -275,7 +274,7 @@ def _decode_reply(data: bytes) -> Reply:
 
 _DECODE[FrameType.REPLY] = _decode_reply
 _MESSAGE_FRAME: dict[type[Any], int] = {body: int(t) for body, t in _MESSAGE_TYPES.items()}
-_MACHINE_FRAMES = range(FrameType.MACHINE_REPORT, FrameType.MACHINE_PROMPT + 1)
+_MACHINE_FRAMES = (int(FrameType.MACHINE_REPORT), int(FrameType.MACHINE_OUTCOMES))
 _DECODE |= {frame: partial(MachineMessage, kind) for kind, frame in enumerate(_MACHINE_FRAMES)}
 MESSAGE_TYPES = frozenset([*_MESSAGE_FRAME.values(), *_MACHINE_FRAMES])
 """The frame types that carry a Raft message."""

@@ -173,7 +173,7 @@ async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_
 
 
 @subcommand(
-    examples=("fencepost machine keep n2 --dry-run", "fencepost machine keep n2"),
+    examples=("fencepost machine keep n2 --dry-run", "fencepost machine keep n2 --yes"),
     help="Make every other member discard its state, and take a copy of NODE's. This is for replicas that are split, "
     "or of which one has given way. What only the others have is lost, so choose with --dry-run: it says which tables "
     "differ, and which node matches what callers were told. First release a program that is deterministic, or the "

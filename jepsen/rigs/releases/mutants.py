@@ -24,7 +24,9 @@ MUTANTS: dict[Mutant, int] = {
         None,
         ((Checker.is_applied_alone, "return bool(", "return False and bool("),),
     ): 8,
-    _mutant("one failing node abandons a command", decide, "failed and is_majority(tally.configuration, failed)", "failed"): 42,
+    _mutant(
+        "one failing node abandons a command", decide, "failed and is_majority(tally.configuration, failed)", "failed"
+    ): 42,
     _mutant(
         "a field is admitted before every member has it", ProgramGate.admits, "if self._lacking[2] and", "if False and"
     ): 68,

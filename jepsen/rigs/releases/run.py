@@ -15,6 +15,7 @@ from unittest.mock import patch
 from ....api.proposals.envelope import Retention
 from ....base.units import SECOND
 from ....runtime.embedding.verdicts import scans
+
 COPIES_MAX = 3
 from ...embedded.simulator import simulate
 from ...sim.quiet import logging_to

@@ -45,6 +45,10 @@ def is_known(mark: int) -> bool:
     return mark > _HALF
 
 
+def has_result(mark: int) -> bool:
+    return bool(mark & _RESULT)
+
+
 def without_result(mark: int) -> int:
     """Another build may return more, or in other words."""
     return mark & ~_RESULT

@@ -51,7 +51,6 @@ class Abilities(msgspec.Struct, frozen=True):
     rules: int
     votes: bool
     holds_version: bool
-    takes_prompts: bool = False
 
 
 def decode_abilities(data: bytes) -> Abilities | None:
@@ -88,7 +87,7 @@ class Program:
 
     def abilities(self) -> Abilities:
         holds = self._policy.hold_version
-        return Abilities(self.build, self.features.known, self.library, RULES_VERSION, self.votes, holds, True)
+        return Abilities(self.build, self.features.known, self.library, RULES_VERSION, self.votes, holds)
 
     def kind_of(self, proposal: bytes) -> str | None:
         """The kind of a checked proposal."""

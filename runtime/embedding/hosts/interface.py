@@ -143,8 +143,8 @@ class MachineHost(Protocol):
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None: ...
 
-    def verify(self, done: Callable[[None], None]) -> None:
-        """Verify the checksums of the machine's files, if it has any. Afterwards ``damage`` says what was found."""
+    def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
+        """Verify the checksums of the machine's files, if it has any, until ``ends``. ``damage`` has the result."""
 
     def capture(self, whole: bool, done: OnCaptured) -> None: ...
 

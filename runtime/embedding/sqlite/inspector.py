@@ -78,11 +78,10 @@ class Inspector:
                 self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
 
     def verify(self, ends: Callable[[], bool]) -> None:
-        """Verify the whole file now, unless ``ends`` says otherwise."""
-        self._scrub_at = 0
-        self.scrub(begins=True)
-        while self._scrub_at and not ends():
-            self.scrub(begins=False)
+        """Verify the whole file, unless ``ends`` says otherwise."""
+        for _ in range(os.path.getsize(self._path) // SCRUB_BYTES + 2):
+            if not ends():
+                self.scrub(begins=True)
 
     def suspect(self) -> None:
         """SQLite has called the file malformed in a program's statement. That is no proof.

@@ -57,8 +57,10 @@ class Checker(LoopObserver):
         """When the next report is due at the latest, and whether it has new marks."""
         self._is_pausing = False
         """Whether this node has given way, and does not ask for a copy yet."""
+        self._look_at = self._awaited = 0
+        """When this node next looks whether a vote is disputed, and which entry was waiting at the last look."""
         self._verifying = self._verified = 0
-        """The disputed entry for which the checksums are being verified, and the one for which they were."""
+        """The disputed entry for which verifying the checksums has last begun, and the one for which it has ended."""
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
         self._begin(loop.applier.last_applied)
@@ -209,7 +211,9 @@ class Checker(LoopObserver):
 
     def told(self, peer: str, outcomes: Outcomes) -> None:
         """The leader announces outcomes on which a majority agrees. A stalled node makes do with their records."""
-        if peer == self._loop.raft.leader and not self._loop.applier.stalled:
+        if not outcomes.through:
+            self.pause.end()
+        elif peer == self._loop.raft.leader and not self._loop.applier.stalled:
             self._needs_reading = max(self._needs_reading, outcomes.read_index)
             self._told = outcomes.through
             self._loop.lazy.is_spare = self._loop.raft.node_id in outcomes.spare
@@ -240,7 +244,7 @@ class Checker(LoopObserver):
                     if not self._agrees(index, own, known):
                         return self._differs(index, known)
                     if not is_known(theirs):
-                        self.drift.compare(index, own, theirs, is_scan=index in self._lookahead.scans)
+                        self.drift.compare(index, own, theirs, self._lookahead.scans.get(index))
                 unsettled.popleft()
             if known.through > staging.reached_index:
                 break
@@ -278,24 +282,29 @@ class Checker(LoopObserver):
         if not is_firm:
             lost = f"{self._loop.raft.node_id} has given way to a tie, a minority or an unconfirmed copy"
             self._note(index, f"{lost}, and may have been right: {difference}")
-        self.verify(index, lambda: None)
+        self._verify(index)
 
     def _note(self, index: int, reason: str) -> None:
         if self._file.standing.overruled is None:
             self._file.store(overruled=Overruled(index, reason), overruled_at=self._lookahead.read_index)
 
-    def verify(self, index: int, is_sound: Callable[[], None]) -> None:
-        """Verify the checksums once for each disputed entry. If they are wrong, the node lacks its state."""
+    def _verify(self, index: int) -> None:
+        """Verify the checksums, until this entry has its verdict. If they are wrong, the node lacks its state."""
+
+        def is_over() -> bool:
+            return self._loop.applier.last_applied >= index or index in self._lookahead.abandoned
 
         def verified(_: None) -> None:
-            self._verifying, self._verified, self._vote_at = 0, index, 0
-            self.verify(index, is_sound)
+            self._verified, self._vote_at = index, 0
 
-        if self._verified != index and not self._verifying:
+        if self._verifying != index:
             self._verifying = index
-            self._staging.host.verify(verified)
-        elif self._verified == index and self._staging.host.damage is None:
-            is_sound()
+            self._staging.host.verify(is_over, verified)
+
+    def _first_vote(self) -> int:
+        """The first entry that waits for a verdict, or 0."""
+        failure = self._staging.failure
+        return self._unsettled[0][0] if self._unsettled else failure.index if failure else 0
 
     def _applied_anyway(self, index: int) -> None:
         if index > self._lookahead.record.split_index:
@@ -328,7 +337,7 @@ class Checker(LoopObserver):
     def add_to(self, facts: NodeFacts) -> None:
         facts.overruled = self._file.standing.overruled
         if self._lookahead.record.split:
-            facts.drift, facts.tables = self.drift.drift, self.drift.tables
+            facts.drift, facts.tables = self.drift.drift, self.drift.tables(self._loop.applier.cluster.machine)
 
     # -- voting -------------------------------------------------------------------------------------
 
@@ -357,6 +366,7 @@ class Checker(LoopObserver):
             else Failure(),
             differs_at=0 if is_damaged else standing.differs_at,
             difference="" if is_damaged else standing.difference,
+            is_verified=not standing.differs_at and 0 < self._verified == self._first_vote(),
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             is_provisional=self.is_applied_alone(),
         )
@@ -392,10 +402,20 @@ class Checker(LoopObserver):
             self._lookahead.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)
             self._known.continue_from_lookahead()
         self._begin(snapshot.last_index)
+        self.drift.begin_after(snapshot.last_index)
         if self._program.compares:  # Otherwise no scan would ever confirm the copy.
             self._file.store(copied_at=snapshot.last_index)
 
+    def stopped(self) -> None:
+        self._file.store(drift=self.drift.drift)
+
     def before_turn_ends(self, now: int) -> None:
+        if now >= self._look_at:
+            # Nobody tells a node of a tie. But verdicts usually come at once, so a vote that waits may be disputed.
+            self._look_at = now + self._loop.raft.options.election_timeout // 2
+            awaited, self._awaited = self._awaited, self._first_vote()
+            if 0 < awaited == self._awaited:
+                self._verify(awaited)
         if now < self._vote_at:
             if self._owes_vote and not self._staging.busy:  # The rest of a cut batch has not been able to begin.
                 self._vote()

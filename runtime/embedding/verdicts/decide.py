@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ....raft.core.configuration import Configuration
 from ....raft.core.quorum import VoteResult, quorum_value, vote_result
 from ....raft.node.apply.verdicts import Abandoned, Scan, Split
-from ..applying.marks import agree, as_told, is_known, without_result
+from ..applying.marks import agree, as_told, has_result, is_known, without_result
 from .messages import Outcomes, Report
 
 Camp = dict[str, Report]
@@ -32,8 +32,6 @@ class Tally(NamedTuple):
     """The voters that are not connected, or are receiving a copy."""
     slow: Collection[str] = ()
     """The voters that have let the leader wait too long, and have not caught up since."""
-    verified: Mapping[str, int] = {}
-    """For each voter, the last disputed entry for which it has verified its checksums."""
     same_build: bool = True
     """Whether all voters run the same program. Otherwise a release is under way."""
     compares: bool = True
@@ -54,24 +52,17 @@ class Settle(NamedTuple):
     """The smallest majority that has these outcomes. It is empty if there is none, and None if nobody has voted."""
 
 
-class Verify(NamedTuple):
-    """The outcome of this entry is disputed, and these voters have yet to verify their checksums."""
-
-    entry: int
-    nodes: Collection[str]
-
-
 class Wait(NamedTuple):
     """The votes of ``nodes`` are missing for this entry. ``otherwise`` is what to do if they do not come in time."""
 
     entry: int
     nodes: Collection[str]
-    otherwise: Settle | Abandoned | Verify
+    otherwise: Settle | Abandoned | Split
     is_tie: bool = False
     """Whether the states differ, so that a wrong one may prevail without those votes."""
 
 
-Decision = Settle | Abandoned | Split | Verify | Wait | None
+Decision = Settle | Abandoned | Split | Wait | None
 
 
 def decide(tally: Tally) -> Decision:
@@ -128,27 +119,23 @@ def _by_majority(tally: Tally, index: int, camp: Camp) -> Settle:
 
 def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Camp) -> Decision:
     """The voters that have answered disagree, and no side has a majority."""
-    outstanding = {*tally.awaited}.difference(voted)
-    if unverified := [node for node in voted if tally.verified.get(node) != index]:
-        # Verifying reads whole files, so it waits for the votes that would make it unnecessary.
-        verify = Verify(index, unverified)
-        return Wait(index, outstanding, verify, is_tie=True) if outstanding else verify
+    unverified = [node for node, each in voted.items() if not each.is_verified]
+    if tally.leader in unverified:  # Its state is about to win, so this may take any time. A damaged node has no vote.
+        return None
     # A success prevails over failures, because only a node that has succeeded can give the others its state.
     winners, *losers = sorted(camps, key=lambda camp: (len(camp), tally.leader in camp), reverse=True)
-    answered = {*failed}.union(*(_known(tally, index, camp) for camp in camps))
-    configuration = tally.configuration
+    verdict: Settle | Split = Settle(_outcomes(tally, _reference(index, winners), index, firm=False), False, ())
+    configuration, answered = tally.configuration, {*failed}.union(*(_known(tally, index, camp) for camp in camps))
+    outstanding = {*tally.awaited}.difference(voted)
+    silent, is_inherited = outstanding.union(tally.absent), index < tally.term_start and index not in tally.scans
     if losers and tally.same_build and answered.issuperset({*configuration.voters, *configuration.outgoing}):
         sides = " and on ".join(sorted(", ".join(sorted(side)) for side in (*camps, failed) if side))
-        return Split(f"{subject_of(index, tally.scans)} differs on {sides}")
-    silent = outstanding.union(tally.absent)
-    is_inherited = index < tally.term_start and index not in tally.scans
-    if is_inherited and any(is_majority(configuration, silent.union(camp)) for camp in losers):
-        # The silent voters may have made a majority with the losers, and a caller may have been told that result.
-        return None
-    settle = Settle(_outcomes(tally, _reference(index, winners), index, firm=False), False, ())
+        verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
+    elif is_inherited and any(is_majority(configuration, silent.union(camp)) for camp in losers):
+        return None  # The silent voters may have made a majority with the losers, and a caller may have that result.
     # An absent voter is awaited only for the first tie, so that a program that always differs keeps running.
     missing = outstanding | silent.difference(tally.slow)
-    return Wait(index, missing, settle, is_tie=True) if missing else settle
+    return Wait(index, missing, verdict, is_tie=True) if missing or unverified else verdict
 
 
 def _by_minority(tally: Tally, index: int, camp: Camp, failed: Camp, voted: Camp) -> Decision:
@@ -196,20 +183,14 @@ def _first_vote(report: Report, tally: Tally) -> int:
 
 def _camps(tally: Tally, index: int, reports: Camp) -> list[Camp]:
     """Group the nodes by their outcome. A node that does not know its mark joins every group."""
-    camps: list[Camp] = []
     ordered = {node: reports[node] for node in sorted(reports, key=lambda node: (node != tally.leader, node))}
-    known = _known(tally, index, ordered)
-    for node, report in known.items():
-        for camp in camps:
-            if all(
-                agree(report.marks[index], each.marks[index], same_build=tally.same_build) for each in camp.values()
-            ):
-                camp[node] = report
-                break
-        else:
-            camps.append({node: report})
+    known, camps = _known(tally, index, ordered), dict[int, Camp]()
+    # A node that was restarted with another build no longer knows the results of the earlier one.
+    has_results = tally.same_build and all(has_result(each.marks[index]) for each in known.values())
+    for node, each in known.items():
+        camps.setdefault(each.marks[index] if has_results else without_result(each.marks[index]), {})[node] = each
     unknown = {node: each for node, each in ordered.items() if node not in known}
-    return [camp | unknown for camp in camps] or ([unknown] if unknown else [])
+    return [camp | unknown for camp in camps.values()] or ([unknown] if unknown else [])
 
 
 def _known(tally: Tally, index: int, camp: Camp) -> Camp:

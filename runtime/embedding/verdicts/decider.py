@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from functools import partial
 from itertools import islice
 
 from ....base.logs import get_logger
@@ -13,14 +12,13 @@ from ....raft.node.apply.verdicts import Abandoned, Settled, Split, Verdict
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ...peer_reports import PeerReports
-from ...ports import PeerNetwork
 from ..applying.marks import Marks, behind, pack
 from ..hosts.staging import Staging
 from .checker import Checker
-from .decide import Decision, Settle, Tally, Verify, Wait, decide, split_for
+from .decide import Decision, Settle, Tally, Wait, decide, split_for
 from .lookahead import Lookahead
 from .members import Members
-from .messages import Failure, Outcomes, Prompt, Report, Step
+from .messages import Failure, Outcomes, Report
 from .recorder import Recorder
 from .rejoining import Rejoining
 from .stalling import REPORT_LIFE_TIMEOUTS
@@ -30,24 +28,16 @@ _LOG = get_logger("fencepost.embedding")
 PATIENCE_TIMEOUTS = 3
 """For how many election timeouts the leader waits for a vote. It then ignores that voter until it catches up."""
 TIE_TIMEOUTS = 10
-"""The same if the vote could decide between states that differ. A follower has twice as long to verify its file."""
+"""The same if the vote could decide between states that differ. A follower has as long to verify its checksums."""
 RECORD_HEARTBEATS = 2
 """Outcomes that were announced are recorded after this many heartbeats."""
 _RECORD_BYTES_OF_MARK = 24
 
 
 class Decider(LoopObserver):
-    def __init__(
-        self,
-        loop: RaftLoop,
-        staging: Staging,
-        lookahead: Lookahead,
-        checker: Checker,
-        members: Members,
-        network: PeerNetwork,
-    ) -> None:
+    def __init__(self, loop: RaftLoop, staging: Staging, lookahead: Lookahead, members: Members, checker: Checker):
         self._loop, self._staging, self._lookahead = loop, staging, lookahead
-        self._checker, self._members = checker, members
+        self._members, self._checker, network = members, checker, members.network
         self._recorder = Recorder(loop, lookahead)
         self._heard = PeerReports[Report](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
         self._look_at = 0
@@ -75,8 +65,7 @@ class Decider(LoopObserver):
         self._waiting = (0, 0)
         """The entry for which the leader waits, and since when."""
         self._slow: set[str] = set()
-        self._verified: dict[str, int] = {}
-        """These two are explained in ``Tally``."""
+        """The voters that have let the leader wait too long. They are not awaited until they have caught up."""
 
     def role_changed(self, change: RoleChange) -> None:
         self._begin()
@@ -96,10 +85,6 @@ class Decider(LoopObserver):
                 self.look()
         elif index > self._decided or not is_usual:
             self.look()
-
-    def verified(self, node: str, index: int) -> None:
-        self._verified[node] = index
-        self.look()
 
     def reports(self) -> dict[str, Report]:
         """The latest report of each member that has sent one, including this node."""
@@ -125,12 +110,8 @@ class Decider(LoopObserver):
         return not self._may_decide() or self._needs_record <= self._lookahead.record.settled
 
     def _may_decide(self) -> bool:
-        raft, lookahead = self._loop.raft, self._lookahead
-        return (
-            raft.role is Role.LEADER
-            and lookahead.read_index >= raft.term_start_index
-            and bool(lookahead.record.admitted)
-        )
+        raft, ahead = self._loop.raft, self._lookahead
+        return raft.role is Role.LEADER and ahead.read_index >= raft.term_start_index and bool(ahead.record.admitted)
 
     # -- deciding -----------------------------------------------------------------------------------
 
@@ -171,7 +152,6 @@ class Decider(LoopObserver):
             reports={node: reports[node] for node in voters if node in reports},
             awaited=awaited,
             slow=self._slow,
-            verified=self._verified,
             absent=[node for node in voters if node in absent or node in receiving],
             same_build=len(members.builds(voters)) == 1,
             # After an operator has chosen a state, votes on earlier entries can still arrive from the other states.
@@ -187,12 +167,13 @@ class Decider(LoopObserver):
     def _follow(self, decision: Decision, tally: Tally) -> bool:
         """Returns whether more may be left to decide."""
         if isinstance(decision, Wait):
-            if not self._has_waited(decision, TIE_TIMEOUTS if decision.is_tie else PATIENCE_TIMEOUTS):
+            if self._waiting[0] != decision.entry:
+                self._waiting = decision.entry, self._loop.now()
+            timeouts = TIE_TIMEOUTS if decision.is_tie else PATIENCE_TIMEOUTS
+            if self._loop.now() < self._waiting[1] + timeouts * self._loop.raft.options.election_timeout:
                 return False
             self._slow.update(decision.nodes)
-            return self._follow(decision.otherwise, tally)
-        if isinstance(decision, Verify):
-            return self._verify(decision)
+            decision = decision.otherwise
         if isinstance(decision, Settle):
             self._settle(decision)
             ahead = {node: max(each.staged, each.failure.entry) for node, each in tally.reports.items()}
@@ -202,26 +183,6 @@ class Decider(LoopObserver):
             self._awaits_record = True
             self._record(decision)
         return False
-
-    def _has_waited(self, decision: Wait | Verify, timeouts: int) -> bool:
-        """Whether the leader has waited this many election timeouts for the decision's entry."""
-        now = self._loop.now()
-        if self._waiting[0] != decision.entry:
-            self._waiting = decision.entry, now
-        return now >= self._waiting[1] + timeouts * self._loop.raft.options.election_timeout
-
-    def _verify(self, verify: Verify) -> bool:
-        """Returns whether no voter is left to wait for. The leader's state is about to win, so it takes any time."""
-        own, index = self._loop.raft.node_id, verify.entry
-        is_late = self._has_waited(verify, 2 * TIE_TIMEOUTS)
-        for node in verify.nodes:
-            if node == own:
-                self._checker.verify(index, partial(self.verified, own, index))
-            elif is_late or not self._members.takes_prompts(node):
-                self._verified[node] = index
-            else:
-                self._members.prompt([node], Prompt(Step.VERIFY, index))
-        return all(self._verified.get(node) == index for node in verify.nodes)
 
     def _settle(self, settle: Settle) -> None:
         # The voters may have read more than this node, whose own log can be behind what is committed.

@@ -3,64 +3,49 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
 from zlib import crc32
 
 from ....outbox.health.facts import Drift, NodeFacts, Tables
-from ....raft.core.entry import Entry, Snapshot
-from ....raft.node.apply.verdicts import Scan, Scanned
-from ....raft.node.observers import LoopObserver
+from ....raft.node.apply.verdicts import MachineRecord, Scan
 from ..applying.marks import ENQUEUES, as_told, is_known
-from .lookahead import verdicts_in
 from .repair import StandingFile
 
 
-class DriftWatch(LoopObserver):
+class DriftWatch:
     def __init__(self, file: StandingFile) -> None:
         self._file = file
         self.drift = file.standing.drift
-        self.tables: Tables | None = None
-        """The result of the last scan in which this node has hashed every slice."""
-        self._pass: Tables | None = None
-        self._slices: dict[int, int] = {}
-        """This node's marks of the slices that are settled and not applied yet."""
+        self._running: Tables | None = None
+        """The hashes of the latest scan so far. None if this node has missed one of its slices."""
+        self._ended: Tables | None = None
 
-    def compare(self, index: int, own: int, told: int, *, is_scan: bool) -> None:
+    def compare(self, index: int, own: int, told: int, scan: Scan | None) -> None:
         """Take this node's mark of an entry, and what the log says of the mark whose result the caller was told."""
         drift = self.drift
-        if is_scan:
-            self._slices[index] = own
+        if scan == Scan():
+            self._ended, self._running = self._running, Tables(index, {})
+        if scan and self._running and is_known(own):
+            self._running.hashes[scan.table] = crc32(own.to_bytes(8), self._running.hashes.get(scan.table, 0))
+        elif scan:
+            self._running = None
         elif is_known(own) and told > ENQUEUES and index > drift.through:  # A restarted node meets some entries again.
-            since, is_other = drift.since or index, as_told(own) != told
-            self.drift = Drift(since, index, drift.count + is_other, drift.first or index * is_other)
+            is_other = as_told(own) != told
+            self.drift = Drift(drift.since or index, index, drift.count + is_other, drift.first or index * is_other)
             # Storing takes a sync. So it is done only when the count has doubled, and a crash leaves a lower bound.
             if not drift.since or self.drift.count.bit_length() > drift.count.bit_length():
                 self._file.store(drift=self.drift)
 
+    def tables(self, applied: MachineRecord) -> Tables | None:
+        """The result of the last scan that has ended."""
+        has_ended = self._running and self._running.index == applied.pass_index and not applied.scan
+        return self._running if has_ended else self._ended
+
     def begin_after(self, index: int) -> None:
-        self.drift = Drift(through=index)
-        self._file.store(drift=self.drift)
-
-    def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        for entry, verdict in verdicts_in(entries) if self._slices or self._pass else ():
-            if isinstance(verdict, Scanned):
-                self.tables, self._pass = self._pass, None
-            elif isinstance(verdict, Scan):
-                if verdict == Scan():
-                    self._pass = Tables(entry.index, {})
-                if self._pass and (mark := self._slices.get(entry.index)):
-                    self._pass.hashes[verdict.table] = crc32(mark.to_bytes(8), self._pass.hashes.get(verdict.table, 0))
-                else:
-                    self._pass = None
-                self._slices.pop(entry.index, None)
-
-    def restored(self, snapshot: Snapshot) -> None:
-        self.tables, self._pass, self._slices = None, None, {}
+        """What came before this index no longer counts, because the state was replaced or chosen there."""
+        self._running = self._ended = None
         if self.drift.since:
-            self.begin_after(snapshot.last_index)
-
-    def stopped(self) -> None:
-        self._file.store(drift=self.drift)
+            self.drift = Drift(through=index)
+            self._file.store(drift=self.drift)
 
 
 def latest_hashes(facts: Mapping[str, NodeFacts], split_index: int) -> dict[str, dict[str, int]]:

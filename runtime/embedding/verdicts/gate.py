@@ -23,7 +23,6 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ....raft.node.waiters.proposals import ProposalSink
 from ....storage.directory.identity import DataDirectory
-from ...ports import PeerNetwork
 from ..applying.features import common
 from ..hosts.staging import Staging
 from .lookahead import Lookahead
@@ -43,13 +42,12 @@ class ProgramGate(LoopObserver):
         lookahead: Lookahead,
         members: Members,
         directory: DataDirectory,
-        network: PeerNetwork,
         levels: FeatureLevels,
     ) -> None:
         self._loop, self._staging, self._lookahead, self._members = loop, staging, lookahead, members
         self._program = staging.applier.program
         self._directory = directory
-        self._peers = network.identities
+        self._peers = members.network.identities
         self._levels = levels
         self._raising = _Raising()
         self._recorder = Recorder(loop, lookahead)

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from ....raft.node.loop import RaftLoop
 from ...ports import PeerNetwork
 from ..applying.program import Abilities, decode_abilities
-from .messages import Outcomes, Prompt, Report, encoded
+from .messages import Outcomes, Report, encoded
 
 
 class Members:
     def __init__(self, loop: RaftLoop, network: PeerNetwork, own: Abilities) -> None:
-        self._raft, self._network, self.own = loop.raft, network, own
+        self._raft, self.network, self.own = loop.raft, network, own
         self._announced = network.identities.programs
         self.boot_of = network.identities.boot_of
         self._decoded: dict[str, tuple[bytes, Abilities | None]] = {}
@@ -26,7 +26,7 @@ class Members:
         return {*raft.configuration.members, *raft.committed_configuration().members} - {raft.node_id}
 
     def disconnected(self) -> set[str]:
-        return {node for node in self.others() if not self._network.is_connected(node)}
+        return {node for node in self.others() if not self.network.is_connected(node)}
 
     def has_machine(self, node: str) -> bool:
         return node == self._raft.node_id or bool(self._announced.get(node))
@@ -44,17 +44,10 @@ class Members:
         nodes = sorted({self._raft.node_id, *self.others()})
         return {node: abilities for node in nodes if (abilities := self.abilities(node))}
 
-    def send(self, nodes: Iterable[str], message: Report | Outcomes | Prompt) -> None:
+    def send(self, nodes: Iterable[str], message: Report | Outcomes) -> None:
         data = encoded(message)
         for node in nodes:
-            self._network.send(node, data)
-
-    def prompt(self, nodes: Iterable[str], prompt: Prompt) -> None:
-        self.send(filter(self.takes_prompts, nodes), prompt)
-
-    def takes_prompts(self, node: str) -> bool:
-        """A node of release 0.7.0 would reject the frame."""
-        return (abilities := self.abilities(node)) is not None and abilities.takes_prompts
+            self.network.send(node, data)
 
     def builds(self, nodes: Iterable[str]) -> set[str]:
         return {abilities.build for node in nodes if (abilities := self.abilities(node))}

@@ -5,7 +5,7 @@ Releases since 0.7.0 read these messages, so the order of the encoded fields mus
 
 from __future__ import annotations
 
-from enum import IntEnum
+from types import GenericAlias
 from typing import NamedTuple
 
 import msgspec
@@ -55,6 +55,8 @@ class Report(NamedTuple):
     """If the node has given way and still has its own state, the index at which that state was found to differ."""
     difference: str = ""
     """The same in words, for the operator."""
+    is_verified: bool = False
+    """Whether the node's first vote has waited long, and the node has found its checksums to be right meanwhile."""
     is_watched: bool = False
     """Whether the node's program reads its state. Such a follower is never made a spare one."""
     is_provisional: bool = False
@@ -79,72 +81,54 @@ class Outcomes(NamedTuple):
     """The followers without which the leader expects to settle the next entries."""
 
 
-class Step(IntEnum):
-    VERIFY = 1
-    """The leader asks a voter to verify its checksums, because the outcome of the entry is disputed."""
-    VERIFIED = 2
-    """The voter answers that it has found no damage."""
-    COPY = 3
-    """The leader asks a voter that has given way to end its pause."""
+END_PAUSE = Outcomes(0, 0, 0, {}, "", True, 0)
+"""An announcement without entries tells a node that has given way to take its copy now. Release 0.7.0 ignores it."""
 
-
-class Prompt(NamedTuple):
-    """It is sent only to a node whose handshake has ``takes_prompts``."""
-
-    step: Step
-    entry: int = 0
-
-
-_REPORT, _OUTCOMES, _PROMPT = range(3)
+_REPORT, _OUTCOMES = range(2)
 _encode = msgspec.msgpack.Encoder().encode
 _decode_outcomes = msgspec.msgpack.Decoder(Outcomes).decode
-_decode_prompt = msgspec.msgpack.Decoder(Prompt).decode
-_decode_report = msgspec.msgpack.Decoder(
-    tuple[
-        int,
-        int,
-        int,
-        Marks,
-        int,
-        bool,
-        bool,
-        bool,
-        str,
-        str,
-        int,
-        int,
-        int,
-        str,
-        bool,
-        int,
-        str,
-        bool,
-        bool,
-        bool,
-        bool,
-    ]
-).decode
+_REPORT_FIELDS = (
+    int,
+    int,
+    int,
+    Marks,
+    int,
+    bool,
+    bool,
+    bool,
+    str,
+    str,
+    int,
+    int,
+    int,
+    str,
+    bool,
+    int,
+    str,
+    *[bool] * 4,
+)
+_decode_report = msgspec.msgpack.Decoder(GenericAlias(tuple, _REPORT_FIELDS)).decode
 
 
-def encoded(message: Report | Outcomes | Prompt) -> MachineMessage:
-    if not isinstance(message, Report):
-        return MachineMessage(_OUTCOMES if isinstance(message, Outcomes) else _PROMPT, _encode(message))
-    # The constants fill the fields that only release 0.7.0 uses.
+def encoded(message: Report | Outcomes) -> MachineMessage:
+    if isinstance(message, Outcomes):
+        return MachineMessage(_OUTCOMES, _encode(message))
+    # The constants fill the fields that only release 0.7.0 uses. That release takes the place of ``is_verified`` as a
+    # demand to split the replicas, but only beside a ``differs_at``, and a node never reports both.
     votes = (*message[:5], not message.is_provisional, True, message.able, message.build, "", message.copied_at)
-    state = (message.differs_at, message.difference, False, message.is_watched, False, False)
-    return MachineMessage(_REPORT, _encode((*votes, *message.failure, *state)))
+    return MachineMessage(_REPORT, _encode((*votes, *message.failure, *message[9:13], False, False)))
 
 
-def decoded(message: MachineMessage) -> Report | Outcomes | Prompt | None:
+def decoded(message: MachineMessage) -> Report | Outcomes | None:
     """None if the message cannot be read."""
     try:
-        if message.kind != _REPORT:
-            return _decode_outcomes(message.body) if message.kind == _OUTCOMES else _decode_prompt(message.body)
+        if message.kind == _OUTCOMES:
+            return _decode_outcomes(message.body)
         fields = _decode_report(message.body)
     except (msgspec.DecodeError, UnicodeError):
         return None
     after, applied, staged, marks, read_index, is_final, votes, able, build, _, copied_at = fields[:11]
     if not votes:
         marks = {index: mark for index, mark in marks.items() if index <= applied}
-    rest = Failure(*fields[11:15]), *fields[15:17], fields[18], not is_final
-    return Report(after, applied, staged, marks, read_index, able, build, copied_at, *rest)
+    first = after, applied, staged, marks, read_index, able, build, copied_at
+    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final))

@@ -161,7 +161,10 @@ class MachineCalls:
             indexes.append(split_index)
         elif found.split and not indexes:
             why = "; ".join(self._differences(verdicts))
-            raise WrongState(f"no majority is known to have the same rows: {why}", next_step=AFTER_SPLIT)
+            raise WrongState(
+                f"no majority is known to have the same rows: {why}",
+                next_step=f"wait for a scan that is under way; or {AFTER_SPLIT}",
+            )
         elif found.split:  # Dismissing a later finding ends the split too, so it is recorded again.
             found, again = replace(found, split=""), [Split(found.split)]
         self._record(verdicts, [Dismiss(max(indexes)), *again] if indexes else [], call, found)

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from ....raft.node.loop import RaftLoop
 from .decide import is_majority
 from .members import Members
-from .messages import Prompt, Report, Step
+from .messages import END_PAUSE, Report
 
 HOLD_TIMEOUTS = 10
 """For how many election timeouts at most the leader admits no proposals while those voters take their copies."""
@@ -43,7 +43,7 @@ class Rejoining:
         self._was_due = is_due
         if self.holds:
             # A copy from before the last admitted proposals may differ again. The next one is then the last.
-            self._members.prompt(out, Prompt(Step.COPY))
+            self._members.send(out, END_PAUSE)
             back = [node for node, each in reports.items() if each.able and each.staged >= last_proposal]
             if {*back}.issuperset(self._out):
                 self._out = []

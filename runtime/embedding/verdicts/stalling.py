@@ -23,16 +23,16 @@ from ....base.logs import get_logger
 from ....base.units import SECOND
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Stalled
-from ....raft.core.quorum import VoteResult, vote_result
 from ....raft.node.apply.staging import Phase
 from ....raft.node.loop import RaftLoop
 from ....raft.node.observers import LoopObserver
 from ....raft.ports import Randomness
 from ...peer_reports import PeerReports
-from ...ports import PeerNetwork
 from ..applying.applier import CannotApply
 from ..hosts.lag import LAG_TIMEOUTS
 from ..hosts.staging import Staging
+from .decide import is_majority
+from .members import Members
 
 _LOG = get_logger("fencepost.node")
 
@@ -48,19 +48,21 @@ class StallWatch(LoopObserver):
         loop: RaftLoop,
         staging: Staging,
         survives: Callable[[CannotApply], bool],
-        network: PeerNetwork,
+        members: Members,
         transfers: TransferCalls,
         randomness: Randomness,
     ) -> None:
         self._staging, self._survives = staging, survives
         self._loop = loop
-        self._network = network
+        self._members, self._network = members, members.network
         self._transfers = transfers
         self._randomness = randomness
         self._logged = ""
         self._report_at = self._hand_over_at = self._untroubled_at = self._excused_until = 0
         self._last_index_at_start = loop.raft.log.last_index
-        self._heard = PeerReports[Stalled](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
+        self._heard = PeerReports[Stalled](
+            loop, members.network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout
+        )
         self._stopping = False
         self._appended_by_itself = False
         """Whether this process put the failing entry into the log, and no member has said that it has applied it."""
@@ -152,15 +154,13 @@ class StallWatch(LoopObserver):
             for peer, each in self._heard.current().items()
             if not each.reason and each.failed_index == failure.index
         }
-        votes = dict.fromkeys(past & self._connected(), True)
-        return bool(votes) and vote_result(self._loop.raft.configuration, votes) is VoteResult.WON
+        return bool(past := past & self._connected()) and is_majority(self._loop.raft.configuration, past)
 
     def _failing(self, failure: CannotApply) -> dict[str, Stalled]:
         return {node: report for node, report in self.reports().items() if report.failed_index == failure.index}
 
     def _fails_on_every_voter(self, failure: CannotApply) -> bool:
-        raft, failing, connected = self._loop.raft, self._failing(failure), self._connected()
-        voters = {*raft.configuration.voters, *raft.configuration.outgoing}
+        voters, failing, connected = {*self._members.voters()}, self._failing(failure), self._connected()
         if self._appended_by_itself:  # Otherwise an absent voter may be a newer leader that is being restarted.
             voters &= connected
         # Wait until each voter can be told, or that voter would never learn why the others have gone.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 
 from ....api.handlers.levels import FeatureLevels
 from ....api.handlers.transfer import TransferCalls
@@ -25,7 +24,7 @@ from .decider import Decider
 from .gate import ProgramGate
 from .lookahead import Lookahead
 from .members import Members
-from .messages import Outcomes, Prompt, Report, Step, decoded
+from .messages import Report, decoded
 from .repair import StandingFile
 from .scans import Scans
 from .stalling import StallWatch
@@ -56,12 +55,12 @@ class Verdicts:
         lookahead = self.lookahead = Lookahead(loop.raft, loop.applier.cluster.machine)
         file = StandingFile(site.directory, keeps_files=staging.keeps_files)
         checker = self.checker = Checker(loop, staging, lookahead, file, members, self._own_vote, self._reports)
-        self.decider: Decider = Decider(loop, staging, lookahead, checker, members, network)
-        self.gate = ProgramGate(loop, staging, lookahead, members, site.directory, network, levels)
-        self.stalls = StallWatch(loop, staging, checker.survives, network, transfers, randomness)
+        self.decider: Decider = Decider(loop, staging, lookahead, members, checker)
+        self.gate = ProgramGate(loop, staging, lookahead, members, site.directory, levels)
+        self.stalls = StallWatch(loop, staging, checker.survives, members, transfers, randomness)
         loop.listen(MachineMessage, self._heard)
         loop.listen(Stalled, self.stalls.heard)
-        for observer in (checker, checker.drift, self.decider, self.gate, self.stalls):
+        for observer in (checker, self.decider, self.gate, self.stalls):
             loop.observe(observer)
         if program.compares:
             loop.observe(Scans(loop, staging, lookahead, self.decider, members))
@@ -69,17 +68,10 @@ class Verdicts:
             loop.observe(LagWatch(loop, site.directory.shortage))
 
     def _heard(self, peer: str, data: MachineMessage) -> None:
-        match message := decoded(data):
-            case Report():
-                self.decider.heard(peer, message)
-            case Outcomes():
-                self.checker.told(peer, message)
-            case Prompt(Step.VERIFIED, index):
-                self.decider.verified(peer, index)
-            case Prompt(Step.VERIFY, index):
-                self.checker.verify(index, partial(self.members.prompt, [peer], Prompt(Step.VERIFIED, index)))
-            case Prompt(Step.COPY):
-                self.checker.pause.end()
+        if isinstance(message := decoded(data), Report):
+            self.decider.heard(peer, message)
+        elif message is not None:
+            self.checker.told(peer, message)
 
     def admits(self, proposal: bytes) -> bool:
         """Whether the leader may append this proposal now. Raises like :meth:`ProgramGate.admits`."""

@@ -144,13 +144,50 @@ async def test_dismissing_counts_more_commands_than_it_lists():
 
 
 @simulated
-async def test_dismissed_replicas_are_compared_again():
+async def test_a_split_is_dismissed_only_once_a_majority_has_the_same_rows():
     async with three(careless) as fleet:
         await propose(fleet, "a")
+        await release(fleet, first)
+        with pytest.raises(WrongState, match="the table notes differs on n1 and on n2 and on n3"):
+            await ask(fleet, DismissFindings())
+        with pytest.raises(ProposalAbandoned):
+            await propose(fleet, "bad")
+        found = await ask(fleet, DismissFindings())
+        assert (found.abandoned_count, found.split) == (1, "")
+        found = (await ask(fleet, GetMachine())).findings
+        assert (found.abandoned_count, "differs on n1 and on" in found.split) == (0, True)
+
+        await propose(fleet, "clear")
+        await release(fleet, first)
         assert "differs on n1 and on" in (await ask(fleet, DismissFindings())).split
-        assert not (await ask(fleet, GetMachine())).findings.split
         await pass_time(10)
-        assert (await ask(fleet, GetMachine())).findings.split
+        status = await ask(fleet, GetMachine())
+        assert (status.findings.split, status.comparison.confirmed) == ("", True)
+
+
+@pytest.mark.parametrize("kept", ["n1", "n2"])
+@simulated
+async def test_a_choice_says_which_state_has_what_the_callers_were_told(kept):
+    async with three(careless) as fleet:
+        await fleet.transfer_leadership("n2")
+        first_index = (await fleet.nodes["n1"].propose("a")).index
+        await asyncio.gather(*(fleet.nodes["n3"].propose("b") for _ in range(49)))
+        await release(fleet, first)
+        await propose(fleet, "c")
+        lost = f"has other rows for at least 50 acknowledged proposals, from entry {first_index} on"
+        plan = await ask(fleet, KeepState(kept, dry_run=True))
+        assert plan.differences == (
+            "the table notes differs on n1 and on n2 and on n3",
+            f"the state of n1 {lost}",
+            f"the state of n2 matches every proposal that was acknowledged since entry {first_index}",
+            f"the state of n3 {lost}",
+        )
+        assert plan.loss == plan.differences[int(kept[1])] == (await ask(fleet, KeepState(kept))).loss
+        await pass_time(5)
+        await release(fleet, first)
+        await pass_time(2)
+        overruled = (await ask(fleet, GetMachine())).findings.overruled
+        assert {node: lost in each.reason for node, each in overruled.items()} == ({"n1": True} if kept == "n1" else {})
 
 
 @simulated

@@ -113,8 +113,8 @@ class DiskHost:
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
         self._run(*self._room.paced(partial(self.state.apply_batch, job), done))
 
-    def verify(self, done: Callable[[None], None]) -> None:
-        self._run(self.state.verify, done)
+    def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
+        self._run(partial(self.state.verify, ends), done)
 
     def read(self, query: Query, staged_index: int) -> None:
         self.reads.ask(query)

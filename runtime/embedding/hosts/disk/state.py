@@ -285,11 +285,11 @@ class DiskState(Generic[C, R]):
             hashed, cursor = self._comparing._scan(scan.table, scan.after)
             batch.marks[entry.index], batch.scanned = mark_of_scan(hashed), (entry.index, cursor)
 
-    def verify(self) -> None:
+    def verify(self, ends: Callable[[], bool]) -> None:
         """Verify all checksums of a machine that has any. If one is wrong, ``damage`` is set."""
         if self.is_open and self.damage is None and self.applier.program.library:
             with self._noticing_damage():
-                patiently(partial(self._comparing._verify, lambda: self.closing))
+                patiently(partial(self._comparing._verify, lambda: self.closing or ends()))
 
     def _commit(self, snapshot_index: int, batch: Batch) -> None:
         if self.closing:  # The directory may have a new node by now.

@@ -111,7 +111,7 @@ class MemoryHost:
             outcome = error
         done(outcome)
 
-    def verify(self, done: Callable[[None], None]) -> None:
+    def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
         done(None)
 
     def read(self, query: Query, staged_index: int) -> None:

@@ -71,6 +71,10 @@ class Stores(Fleet):
         found = self.nodes[await self.leader()]._started.server.health.findings()
         return {each.cause: each.message for each in found}
 
+    async def ask(self, request):
+        async with self.client() as client:
+            return await client.ask(request)
+
     async def record(self, verdict):
         """Append a verdict, as an operator's command does."""
         leader = next(node for node in self.nodes.values() if node.status.role == "leader")

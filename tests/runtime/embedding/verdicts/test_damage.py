@@ -245,3 +245,23 @@ async def test_damage_anywhere_reaches_no_other_node_and_is_repaired(monkeypatch
             assert await node.read(lambda db: db.execute("SELECT * FROM pragma_integrity_check").fetchall()) == [
                 ("ok",)
             ]
+
+
+@pytest.mark.usefixtures("without_scans")
+@pytest.mark.parametrize(("voters", "down"), [(3, ["n3"]), (3, []), (2, [])])
+@pytest.mark.parametrize("name", ["n1", "n2"])
+@simulated
+async def test_the_checksums_name_the_node_whose_bit_has_flipped(monkeypatch, caplog, name, voters, down):
+    monkeypatch.setattr(inspector, "SCRUB_BYTES", PAGE)
+    async with Stores(*[apply] * voters) as fleet:
+        await filled(fleet)
+        await fleet.transfer_leadership("n1")
+        await fleet.stop(*down)
+        path = fleet.folder / f"{name}.state"
+        flip(path, contents(path).index(TARGET.encode() + ITEMS[TARGET].to_bytes(2)) + len(TARGET), bit=6)
+        assert (await fleet.nodes["n1"].propose(TARGET, id="a")).result == ITEMS[TARGET] + 1
+        await fleet.copied(name)
+        await fleet.start()
+        await pass_time(2)
+        assert ((await fleet.stocks())[TARGET], await fleet.findings()) == (ITEMS[TARGET] + 1, {})
+        assert "does not have its checksum" in caplog.text

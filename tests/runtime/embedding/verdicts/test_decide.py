@@ -5,17 +5,18 @@ from __future__ import annotations
 import pytest
 
 from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.core.messages import Ballot
-from fencepost.raft.node.apply.verdicts import Abandoned, Split
-from fencepost.runtime.embedding.applying.marks import mark_of
+from fencepost.raft.node.apply.verdicts import Abandoned, Scan, Split
+from fencepost.runtime.embedding.applying.marks import as_told, mark_of, without_result
 from fencepost.runtime.embedding.verdicts.decide import Settle, Tally, Wait, decide, split_for
+from fencepost.runtime.embedding.verdicts.messages import Failure, Report
 
 X, Y = mark_of(True, 1, b"", ()), mark_of(True, 2, b"", ())
 X_WITH_MORE = mark_of(True, 1, b"more", ())
-BLANK = Ballot(10, 10, 10, {}, 10, True, True, True, "build", "", 0, 0, 0, "", False, 0, "", False)
-FAILED = BLANK._replace(failed_index=11, error="KeyError: 1", abandons=True)
-STOPPED = FAILED._replace(abandons=False, able=False)
-SKIPS = FAILED._replace(error="", able=False)
+BLANK = Report(10, 10, 10, {}, 10, is_verified=True)
+FAILED = BLANK._replace(failure=Failure(11, 0, "KeyError: 1", abandons=True))
+STOPPED = BLANK._replace(failure=Failure(11, 0, "KeyError: 1"), able=False)
+SKIPS = BLANK._replace(failure=Failure(11, abandons=True), able=False)
+SKIPPED_EARLIER = SKIPS._replace(failure=Failure(7, abandons=True))
 WITHOUT_STATE = BLANK._replace(able=False)
 DOWN = None
 
@@ -28,18 +29,20 @@ def verdict(*given, **options):
     return words(decision_of(*given, **options))
 
 
-def decision_of(*given, same_build=True, term_start=5, compares=True, abandoned_at=0):
+def decision_of(*given, term_start=5, **options):
     nodes = dict(zip("abcde", given, strict=False))
-    ballots = {node: each for node, each in nodes.items() if each}
-    awaited, absent = [node for node in ballots if ballots[node].able], nodes.keys() - ballots.keys()
-    configuration = Configuration(tuple(nodes))
-    tally = Tally("a", configuration, ballots, awaited, (), absent, same_build, compares, 10, (), term_start, {})
-    return decide(tally._replace(abandoned_at=abandoned_at))
+    reports = {node: each for node, each in nodes.items() if each}
+    awaited, absent = [node for node in reports if reports[node].able], nodes.keys() - reports.keys()
+    return decide(Tally("a", Configuration(tuple(nodes)), reports, 10, term_start, awaited, absent, **options))
+
+
+def copy(mark):
+    return has(mark, copied_at=8)
 
 
 def words(decision):
     match decision:
-        case Wait(_, otherwise):
+        case Wait(_, _, otherwise):
             return f"wait, or else {words(otherwise)}"
         case Settle(outcomes, at_once):
             marks = "".join({X >> 32: "x", Y >> 32: "y"}.get(each >> 32, "?") for each in outcomes.marks.values())
@@ -48,7 +51,7 @@ def words(decision):
 
 
 @pytest.mark.parametrize(
-    ("ballots", "expected"),
+    ("reports", "expected"),
     [
         ((BLANK, BLANK, BLANK), None),
         ((has(X),), "tell x"),
@@ -56,112 +59,74 @@ def words(decision):
         ((has(X, Y), has(X, X), BLANK), "tell x"),
         ((has(X), has(Y), has(Y)), "tell y"),
         ((has(X), BLANK, DOWN), "wait, or else record x weakly"),
-        ((has(X), has(Y), BLANK), "wait, or else split"),
-        ((has(X), has(Y), DOWN), "wait, or else split"),
+        ((has(X), has(Y), BLANK), "wait, or else record x weakly"),
+        ((has(Y), has(X), DOWN), "wait, or else record y weakly"),
+        ((has(Y), has(X), WITHOUT_STATE), "record y weakly"),
+        ((has(Y), has(X), has(0)), "record y weakly"),
+        ((has(Y), has(X), has(X), WITHOUT_STATE, WITHOUT_STATE), "record x weakly"),
+        ((has(X), has(Y)), "split"),
+        ((has(X), has(Y), FAILED), "split"),
+        ((has(X), FAILED), "record x weakly"),
+        ((has(X), has(without_result(X_WITH_MORE)), DOWN), "tell x"),
         ((has(X), has(Y), has(X_WITH_MORE)), "split"),
-        ((has(X), has(X), has(Y), has(Y), BLANK), "wait, or else split"),
+        ((has(X), has(X), has(Y), has(Y), BLANK), "wait, or else record x weakly"),
         ((FAILED, FAILED, has(X)), "abandon"),
         ((FAILED, FAILED, DOWN), "abandon"),
         ((FAILED, BLANK, DOWN), None),
-        ((FAILED, has(X), DOWN), "wait, or else split"),
+        ((FAILED, has(X), DOWN), "wait, or else record x weakly"),
         ((SKIPS, STOPPED, DOWN), "abandon"),
         ((SKIPS, WITHOUT_STATE, WITHOUT_STATE), None),
         ((has(X), SKIPS, DOWN), "wait, or else record x weakly"),
         ((has(X), has(X), SKIPS, WITHOUT_STATE, DOWN), "record x weakly"),
         ((has(X), has(X), SKIPS, STOPPED, DOWN), "wait, or else record x weakly"),
         ((FAILED, SKIPS, WITHOUT_STATE, DOWN, DOWN), "abandon"),
-        ((SKIPS._replace(failed_index=7), has(X), has(X)), "tell x"),
-        ((SKIPS._replace(failed_index=7), SKIPS._replace(failed_index=7), has(X)), "abandon"),
+        ((SKIPPED_EARLIER, has(X), has(X)), "tell x"),
+        ((SKIPPED_EARLIER, SKIPPED_EARLIER, has(X)), "abandon"),
         ((FAILED, WITHOUT_STATE, WITHOUT_STATE), "abandon"),
         ((has(X, Y), STOPPED, STOPPED), "record xy weakly"),
         ((STOPPED, STOPPED, STOPPED), None),
         ((FAILED, has(X, applied=11), FAILED), "tell x"),
-        ((has(X), has(X, source="a"), BLANK), "wait, or else tell x weakly"),
-        ((has(X), has(X, source="a"), has(Y)), "split"),
-        ((has(X, source="c"), has(X, source="c"), has(Y)), "split"),
-        ((has(Y), has(X, source="a"), has(X)), "tell x"),
-        ((has(X), has(0), DOWN), "tell x weakly"),
+        ((has(X), copy(X), has(Y)), "tell x weakly"),
+        ((has(X), copy(X), has(X)), "tell x"),
+        ((has(X), has(0), DOWN), "record x weakly"),
     ],
 )
-def test_nodes_of_one_build(ballots, expected):
-    assert verdict(*ballots) == expected
+def test_nodes_of_one_build(reports, expected):
+    assert verdict(*reports) == expected
 
 
-def copy(mark, source, index):
-    return has(mark, source=source, copied_at=index)
+def test_a_copy_is_confirmed_by_a_scan_that_began_after_it():
+    assert [verdict(has(X), copy(X), DOWN, compared_index=index) for index in (8, 9)] == ["tell x weakly", "tell x"]
 
 
-@pytest.mark.parametrize(
-    ("ballots", "expected"),
-    [
-        # The majority's states come from two nodes.
-        ((has(X), copy(X, "a", 1), copy(X, "a", 2), has(X), has(Y)), "tell x"),
-        ((has(Y), copy(X, "a", 1), copy(X, "a", 2), copy(X, "a", 3), has(X)), "tell x"),
-        ((has(X), copy(X, "a", 1), has(X), has(Y), BLANK), "wait, or else tell x"),
-        ((has(X), copy(X, "a", 1), has(X), has(Y), DOWN), "wait, or else tell x"),
-        ((has(X), copy(X, "a", 1), has(X), has(Y), has(Y)), "split"),
-        ((has(X), copy(X, "a", 1), has(X), has(Y), FAILED), "split"),
-        ((has(X), has(X), has(Y), WITHOUT_STATE, WITHOUT_STATE), "split"),
-        ((has(X), has(X), copy(0, "a", 1), has(Y), WITHOUT_STATE), "split"),
-        # They may come from one node, through a state of which no ballot tells.
-        ((has(X), copy(X, "a", 1), copy(X, "e", 2), has(Y), DOWN), "wait, or else split"),
-        ((has(X), copy(X, "a", 3), copy(X, "b", 2), copy(Y, "a", 1), WITHOUT_STATE), "split"),
-        # All states come from one node. Its fault would also be in a later copy, but not in an earlier one.
-        ((has(X), copy(X, "a", 1), copy(Y, "a", 2)), "tell x"),
-        ((has(X), copy(X, "a", 2), copy(Y, "a", 1)), "split"),
-        ((has(X), copy(X, "a", 1), copy(Y, "a", 1)), "split"),
-        ((has(Y), copy(X, "a", 1), copy(X, "a", 2)), "split"),
-        # An edit of a node's file is the one fault, unless the majority has one too.
-        ((has(Y, is_edited=True), copy(X, "a", 1), copy(X, "a", 2)), "tell x"),
-        ((has(X, is_edited=True), copy(X, "a", 1), has(Y, is_edited=True)), "split"),
-        ((has(X), has(Y, is_edited=True), WITHOUT_STATE), "split"),
-        # A fault would also be in a copy of a copy, unless the node in between may have given its earlier state.
-        ((has(X), copy(X, "a", 1), copy(Y, "b", 2)), "tell x"),
-        ((has(X), copy(X, "a", 1), copy(Y, "b", 1)), "split"),
-        # Without its ballot, the states that a source had before and after a copy cannot be told apart.
-        ((copy(X, "e", 1), copy(X, "a", 3), copy(X, "e", 5), copy(Y, "a", 2), DOWN), "wait, or else split"),
-        # A source that has replaced its state says nothing about the copies that it gave before.
-        ((copy(Y, "e", 4), copy(X, "a", 1), copy(X, "a", 2), copy(X, "a", 3), DOWN), "wait, or else split"),
-    ],
-)
-def test_copies_count_against_one_voter_only_if_no_single_fault_explains_them(ballots, expected):
-    assert verdict(*ballots) == expected
+def test_no_tie_is_decided_before_the_checksums_are_verified():
+    assert verdict(has(X, is_verified=False), has(Y), WITHOUT_STATE) is None
+    assert verdict(has(X), has(Y, is_verified=False)) == "wait, or else split"
 
 
-@pytest.mark.parametrize("altered", "abcde")
-def test_after_two_rounds_of_copies_only_the_earliest_copy_cannot_be_outvoted(altered):
-    copies = {"a": ("b", 5), "b": ("e", 3), "c": ("e", 1), "d": ("e", 2), "e": ("b", 4)}
-    ballots = [copy(Y if node == altered else X, *each) for node, each in copies.items()]
-    assert verdict(*ballots) == ("split" if altered == "c" else "tell x")
+def test_an_absent_voter_is_awaited_for_one_tie_and_a_connected_one_for_each():
+    assert verdict(has(X), has(Y), DOWN, slow="c") == "record x weakly"
+    assert verdict(has(X), has(Y), BLANK, slow="c") == "wait, or else record x weakly"
 
 
-@pytest.mark.parametrize("altered", "abcde")
-def test_the_earliest_copy_is_outvoted_once_others_have_copied_it(altered):
-    copies = {"a": ("b", 5), "b": ("e", 1), "c": ("e", 3), "d": ("e", 2), "e": ("b", 5)}
-    assert verdict(*(copy(Y if node == altered else X, *each) for node, each in copies.items())) == "tell x"
+def test_no_tie_is_decided_against_a_result_that_an_earlier_leader_may_have_shown():
+    assert verdict(has(X), has(Y), DOWN, term_start=12, slow="c") is None
+    assert verdict(has(X), has(Y), BLANK, term_start=12) is None
+    assert verdict(has(X), has(X), has(Y), WITHOUT_STATE, DOWN, term_start=12) == "wait, or else record x weakly"
+    assert verdict(has(X), has(Y), DOWN, term_start=12, slow="c", scans={11: Scan()}) == "record x weakly"
 
 
 def test_nodes_of_two_builds_show_nothing_before_the_record_and_may_differ_in_their_results():
-    assert verdict(FAILED, has(X), DOWN, same_build=False) == "record x weakly"
+    assert verdict(has(Y), has(X), same_build=False) == "record y weakly"
     assert verdict(has(X), has(X_WITH_MORE), BLANK, same_build=False) == "record x"
     assert verdict(has(Y), has(X), WITHOUT_STATE, same_build=False) == "record y weakly"
 
 
-def test_between_two_builds_copies_outweigh_the_leader_only_if_they_have_not_inherited_the_difference():
-    assert verdict(has(Y), copy(X, "a", 1), copy(X, "a", 2), same_build=False) == "record x weakly"
-    assert verdict(has(Y), copy(X, "a", 2), copy(X, "b", 1), same_build=False) == "record x weakly"
-    assert verdict(has(Y), has(X), copy(X, "b", 2), same_build=False) == "record y weakly"
-
-
 @pytest.mark.parametrize("later", ["abandoned_at", "term_start"])
-def test_ballots_from_before_an_abandonment_do_not_abandon_the_entry_again(later):
-    stuck = SKIPS._replace(failed_index=7)
+def test_reports_from_before_an_abandonment_do_not_abandon_the_entry_again(later):
+    stuck = SKIPPED_EARLIER
     assert verdict(BLANK, stuck, stuck, **{later: 10}) == "abandon"
     assert verdict(BLANK, stuck, stuck, **{later: 11}) is None
-
-
-def test_a_voter_that_is_down_during_a_release_is_awaited_to_break_a_tie():
-    assert verdict(has(Y), has(X), DOWN, same_build=False) == "wait, or else record y weakly"
 
 
 def test_an_absent_voter_is_awaited_for_an_entry_of_an_earlier_term():
@@ -174,24 +139,26 @@ def test_split_replicas_vote_only_on_whether_an_entry_fails():
     assert verdict(has(X), FAILED, FAILED, compares=False) == "abandon"
 
 
+def test_split_replicas_record_the_outcomes_of_the_leader():
+    assert decision_of(has(Y), has(X, X), has(X, X), compares=False).outcomes.marks == {11: as_told(Y)}
+    assert verdict(BLANK, has(X), has(X), compares=False) == "wait, or else tell ?"
+
+
 @pytest.mark.parametrize(
-    ("ballots", "needed"),
+    ("reports", "needed"),
     [
         ((has(X), has(X), has(X)), "ab"),
         ((has(X, Y), has(X), has(X, Y)), "ac"),
         ((has(X), has(X), has(X, is_watched=True)), "ac"),
         ((has(Y), has(X), has(X)), "bc"),
-        ((has(X), has(X, source="c"), has(X, source="c"), has(X), has(X)), "acd"),
     ],
 )
-def test_the_leader_goes_on_with_the_smallest_independent_majority(ballots, needed):
-    assert "".join(decision_of(*ballots).needed) == needed
+def test_the_leader_goes_on_with_the_smallest_majority(reports, needed):
+    assert "".join(decision_of(*reports).needed) == needed
 
 
-@pytest.mark.parametrize(("read_index", "splits"), [(19, False), (20, True)])
-def test_a_kept_node_counts_as_without_state_only_once_it_knows_that_it_is_kept(read_index, splits):
-    ballots = {
-        "kept": WITHOUT_STATE._replace(read_index=read_index),
-        "other": WITHOUT_STATE._replace(read_index=20, differs_at=21),
-    }
-    assert (split_for(ballots, ballots.keys(), split_index=20) is not None) == splits
+@pytest.mark.parametrize(
+    ("other", "splits"), [(has(differs_at=22), True), (has(differs_at=20), False), (WITHOUT_STATE, False)]
+)
+def test_nodes_that_have_given_way_go_on_only_if_every_voter_has(other, splits):
+    assert bool(split_for({"a": has(differs_at=21), "b": other}, "ab", split_index=20)) == splits

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import asynccontextmanager
 from itertools import count, pairwise
 
 import msgspec
 import pytest
 
 from fencepost import ApplyContext, NoLeader, ProposalRejected, ResultLost
+from fencepost.api.machine import DismissFindings, GetMachine
 from fencepost.api.proposals.envelope import Retention
-from fencepost.base.errors import StorageFull
-from fencepost.raft.node.apply.verdicts import Keep
-from fencepost.runtime.embedding.verdicts import repair, scans
-COPIES_MAX = 3
+from fencepost.runtime.embedding.verdicts import scans
 
 from ....waiting import eventually_async
 from ..disk.support import pass_time, simulated
@@ -67,34 +66,6 @@ async def test_a_scan_finds_rows_that_no_command_touches_and_the_verdict_outlast
         assert await fleet.nodes["n3"].read(lambda db: db.execute("SELECT * FROM idle").fetchall()) == [("kept",)]
 
 
-def taking_anew(db, context: ApplyContext, item: str) -> int:
-    return taking(db, context, item)
-
-
-@pytest.mark.parametrize("sound", [taking, taking_anew])
-@simulated
-async def test_a_copy_and_its_source_do_not_outvote_a_sound_node(sound):
-    async with Stores(taking, sound, taking, retained_entries=0) as fleet:
-        await fleet.transfer_leadership("n1")
-        await fleet.nodes["n1"].propose("give")
-        await pass_time(3)
-        await lose_files(fleet, "n3")
-        await fleet.stop("n2")
-        fleet.alter("n1", ALTER)
-        await fleet.start("n3")
-        await fleet.copied("n3")
-        await pass_time(3)
-        await fleet.start("n2")
-        await pass_time(5)
-        assert "table stock" in (await fleet.findings())["split"]
-        assert (await fleet.nodes["n2"].read(stock), fleet.copies["n2"]) == ({"tea": 5}, 0)
-        await fleet.record(Keep("n2"))
-        await fleet.copied("n1")
-        await fleet.copied("n3", 2)
-        await pass_time(5)
-        assert (await fleet.stocks(), await fleet.findings()) == ({"tea": 5}, {})
-
-
 async def lose_files(fleet, name):
     await fleet.nodes[name].snapshot()
     await fleet.stop(name)
@@ -102,208 +73,113 @@ async def lose_files(fleet, name):
         path.unlink()
 
 
-@pytest.mark.parametrize("meanwhile", ["restart", "handover"])
+@pytest.mark.parametrize("majority", ["copy", "confirmed copy", "tie"])
 @simulated
-async def test_a_copy_is_known_by_its_source_whatever_happens_during_its_install(monkeypatch, meanwhile):
-    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
-    async with Stores(*[taking] * 5, retained_entries=0) as fleet:
+async def test_a_node_that_loses_to_a_tie_or_an_unconfirmed_copy_names_the_entry_until_that_is_dismissed(majority):
+    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
         await fleet.transfer_leadership("n1")
         await fleet.nodes["n1"].propose("give")
         await pass_time(3)
-        await fleet.stop("n5")
-        fleet.alter("n1", ALTER)
-        await lose_files(fleet, "n2")
-        await fleet.start("n2")
+        await lose_files(fleet, "n3")
+        if majority == "copy":
+            await fleet.stop("n2")
+        if majority != "tie":
+            await fleet.start("n3")
+            await fleet.copied("n3")
+            await pass_time(3)
+        fleet.alter("n2", ALTER)
+        applied = await fleet.nodes["n1"].propose("give", id="a")
+        if majority == "copy":
+            (fleet.folder / "n2.state-sums").unlink()
+        await fleet.start()
         await fleet.copied("n2")
-        await lose_files(fleet, "n3")
-        await fleet.start("n3")
-        hurry = fleet.delay("n3", 2)
-        await eventually_async(lambda: fleet.copies["n3"])
-        hurry()
-        await (fleet.restart("n3") if meanwhile == "restart" else fleet.transfer_leadership("n4"))
-        await fleet.copied("n3")
-        await fleet.nodes["n1"].propose("give", id="a")
-        await pass_time(15)
-        assert "split" in await fleet.findings()
-        assert (await fleet.nodes["n4"].read(stock), fleet.copies["n4"]) == ({"tea": 10}, 0)
-
-
-@simulated
-async def test_a_copy_that_is_refused_during_an_install_does_not_hide_the_source_of_the_first(monkeypatch):
-    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
-    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
-        await fleet.transfer_leadership("n1")
-        await fleet.nodes["n1"].propose("give")
-        await pass_time(3)
-        await lose_files(fleet, "n3")
-        await fleet.start("n3")
-        hurry = fleet.delay("n3", 20)
-        await eventually_async(lambda: fleet.copies["n3"])
-        hurry()
-        fleet.partition("n3")
-        await fleet.nodes["n1"].propose("give")
-        await pass_time(3)
-        await fleet.nodes["n1"].snapshot()
-        await pass_time(3)
-        fleet.heal()
-        await pass_time(4)
-        await fleet.stop("n1")
-        await pass_time(30)
-        assert (await fleet.stocks(), fleet.copies) == ({"tea": 10}, {"n3": 1})
-        assert fleet.nodes["n3"]._started.server.verdicts.checker.ballot(0).source == "n1"
-
-
-@simulated
-async def test_a_node_without_room_to_record_the_source_waits_with_the_copy(monkeypatch):
-    def full(*arguments):
-        raise StorageFull("full")
-
-    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
-        await fleet.transfer_leadership("n1")
-        await fleet.nodes["n1"].propose("give")
-        await pass_time(3)
-        await lose_files(fleet, "n3")
-        fleet.partition("n3")
-        await fleet.start("n3")
-        with monkeypatch.context() as patch:
-            patch.setattr(repair, "write_state", full)
-            fleet.heal()
-            await pass_time(10)
-            assert not fleet.copies
-        await fleet.copied("n3")
-        assert await fleet.stocks() == {"tea": 5}
-
-
-@pytest.mark.parametrize(
-    ("rounds", "altered"),
-    [
-        ({"n1": ["n2", "n3"]}, "n5"),
-        ({"n5": ["n3", "n4", "n2", "n1"], "n2": ["n5", "n1"]}, "n2"),
-        ({"n5": ["n3", "n4", "n2", "n1"], "n2": ["n5", "n1"]}, "n4"),
-    ],
-)
-@simulated
-async def test_an_altered_node_is_healed_although_no_scan_has_confirmed_the_latest_copies(monkeypatch, rounds, altered):
-    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
-    async with Stores(*[taking] * 5, retained_entries=0) as fleet:
-        tea = 0
-        for source, names in rounds.items():
-            await fleet.transfer_leadership(source)
-            for name in names:
-                tea = (await fleet.nodes[source].propose("give")).result
-                await pass_time(3)
-                await lose_files(fleet, name)
-                await fleet.start(name)
-                await fleet.copied(name, fleet.copies[name] + 1)
-        await pass_time(3)
-        fleet.copies.clear()
-        fleet.alter(altered, ALTER)
-        assert (await fleet.nodes[source].propose("give", id="a")).result == tea + 5
-        await pass_time(10)
-        assert (await fleet.findings(), fleet.copies) == ({}, {altered: 1})
-        assert await fleet.stocks() == {"tea": tea + 5}
-
-
-async def copy_to_both_followers(fleet, monkeypatch):
-    """After one scan, no other confirms the copies. No ancestry can then show that n1 or n2 is at fault."""
-    await fleet.transfer_leadership("n1")
-    await fleet.nodes["n1"].propose("give")
-    await pass_time(5)
-    monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
-    for name in ("n2", "n3"):
-        await fleet.nodes["n1"].propose("look")
-        await pass_time(3)
-        await lose_files(fleet, name)
-        await fleet.start(name)
-        await fleet.copied(name)
-    await pass_time(3)
-    fleet.copies.clear()
-
-
-@pytest.mark.parametrize("state", ["running", "stopped", "absent"])
-@pytest.mark.parametrize("edited", ["n1", "n2"])
-@simulated
-async def test_a_node_that_knows_of_an_edit_gives_way_to_unconfirmed_copies(monkeypatch, edited, state):
-    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
-        await copy_to_both_followers(fleet, monkeypatch)
-        if state != "running":
-            await fleet.stop(edited)
-        fleet.alter(edited, ALTER)
-        if state == "stopped":
-            (fleet.folder / f"{edited}.state-sums").unlink()
-            await fleet.start(edited)
-        assert (await fleet.nodes["n3"].propose("give", id="a")).result == 10
-        if state == "absent":  # It then differs from an outcome that no independent majority has settled.
-            (fleet.folder / f"{edited}.state-sums").unlink()
-            await fleet.start(edited)
-        await pass_time(15)
-        assert (await fleet.findings(), fleet.copies) == ({}, {edited: 1})
-        assert await fleet.stocks() == {"tea": 10}
-
-
-@pytest.mark.parametrize("is_scanned", [False, True])
-@simulated
-async def test_missing_checksums_say_nothing_before_the_first_scan_or_after_the_next(monkeypatch, is_scanned):
-    if not is_scanned:
-        monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
-    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
-        await fleet.transfer_leadership("n1")
-        await fleet.nodes["n1"].propose("give")
+        await fleet.restart("n2")
         await pass_time(5)
-        await fleet.stop("n2")
-        (fleet.folder / "n2.state-sums").unlink()
-        await fleet.start("n2")
-        await fleet.nodes["n1"].propose("look")
-        await pass_time(5)
-        monkeypatch.setattr(scans, "SLICE_EVERY_NS", 10**13)
-        await lose_files(fleet, "n3")
-        fleet.partition("n2")
-        fleet.alter("n1", ALTER)
-        await fleet.start("n3")
-        await fleet.copied("n3")
-        await fleet.nodes["n1"].propose("give", id="a")
-        fleet.heal()
-        await pass_time(15)
-        assert "split" in await fleet.findings()
-        assert (await fleet.nodes["n2"].read(stock), fleet.copies["n2"]) == ({"tea": 10}, 0)
+        assert (applied.result, await fleet.stocks()) == (10, {"tea": 10})
+        found = await fleet.findings()
+        assert list(found) == ["overruled"] * (majority != "confirmed copy")
+        if found:
+            assert ("table stock at entry" if majority == "copy" else f"entry {applied.index} is") in found["overruled"]
+            assert list((await fleet.ask(GetMachine())).findings.overruled) == ["n2"]
+            await fleet.ask(DismissFindings())
+            await pass_time(2)
+            assert await fleet.findings() == {}
+
+
+def storing(value):
+    """Each release has the same build, as if an imported module had the value."""
+
+    def apply(db, context: ApplyContext, item: str) -> int:
+        return add(db, item, value())
+
+    return apply
+
+
+@asynccontextmanager
+async def under_load(fleet, name):
+    """Gives the results that the callers are told."""
+    told = []
+
+    async def call():
+        while True:
+            told.append((await fleet.nodes[name].propose("tea")).result)
+            await pass_time(0.1)
+
+    hurry = fleet.delay(name, 0.1)  # Some entry is always on its way.
+    async with asyncio.TaskGroup() as group:
+        callers = [group.create_task(call()) for _ in range(2)]
+        yield told
+        for each in callers:
+            each.cancel()
+    hurry()
 
 
 @pytest.mark.parametrize("down", [(), ("n3",)])
 @simulated
-async def test_a_program_that_stores_chance_keeps_running_and_is_reported(down):
-    chance = count()
-
-    def apply(db, context: ApplyContext, item: str) -> None:
-        add(db, item, next(chance) if item == "code" else 1)
-
-    async with Stores(apply, apply, apply) as fleet:
-        await fleet.nodes["n3"].propose("tea")
+async def test_a_program_that_stores_chance_keeps_running_and_is_split_once_every_voter_is_up(down):
+    async with Stores(*[storing(count(1).__next__)] * 3) as fleet:
+        await fleet.transfer_leadership("n1")
         await fleet.stop(*down)
-        first = await fleet.nodes["n1"].propose("code", id="a")
-        await fleet.start()
-        for node in fleet.nodes.values():
-            await node.propose("code")
-            assert (await node.read(stock))["tea"] == 1
-        assert f"the outcome of entry {first.index} differs" in (await fleet.findings())["split"]
-        await pass_time(3)
-        assert not fleet.copies
+        async with under_load(fleet, "n1") as told:
+            await pass_time(20)
+            assert (len(told) > 50, "split" in await fleet.findings()) == (True, not down)
+            await fleet.start()
+            await pass_time(5)
+            assert "differs on n1 and on n2 and on n3" in (await fleet.findings())["split"]
+            assert all([await node.read(stock) for node in fleet.nodes.values()])
+        assert bool(fleet.copies) == bool(down)
 
 
 @simulated
-async def test_a_node_that_differs_on_each_fresh_copy_ends_the_copying_and_serves_again():
-    def storing(clock):
-        def apply(db, context: ApplyContext, item: str) -> None:
-            add(db, item, clock)
-
-        return apply
-
-    async with Stores(storing(1), storing(1), storing(2)) as fleet:
+async def test_a_canary_stays_out_ever_longer_and_two_nodes_with_its_release_take_over():
+    old, new = storing(lambda: 1), storing(lambda: 1000)
+    async with Stores(old, old, new) as fleet:
         await fleet.transfer_leadership("n1")
-        for _ in range(COPIES_MAX + 3):
-            await fleet.nodes["n1"].propose("tea")
-            await pass_time(2)
-        assert (fleet.copies, list(await fleet.findings())) == ({"n3": COPIES_MAX}, ["split"])
+        async with under_load(fleet, "n1") as told:
+            await pass_time(15)
+            earlier = fleet.copies["n3"]
+            await pass_time(15)
+            assert (earlier > 3, fleet.copies["n3"] - earlier <= 1) == (True, True)
+            assert "pauses before it takes another" in fleet.nodes["n3"].status.stalled
+            assert (list(await fleet.findings()), told[-1]) == (["node-stalled"], len(told))
+            await fleet.deploy(fleet.release(new), "n2")
+            await pass_time(5)
+            assert [node.status.stalled != "" for _, node in sorted(fleet.nodes.items())][1:] == [False, False]
+            assert told[-1] > 1000
+            assert "split" not in await fleet.findings()
+
+
+@simulated
+async def test_a_canary_is_back_at_once_after_a_rollback_while_another_node_is_down():
+    async with Stores(corrected, corrected, doubling) as fleet:
+        await fleet.transfer_leadership("n1")
+        async with under_load(fleet, "n1"):
+            await pass_time(20)
+        await fleet.stop("n2")
+        await fleet.deploy(fleet.release(corrected), "n3")
+        await pass_time(2)
         assert fleet.nodes["n3"].status.ready
+        await fleet.stocks()
 
 
 def doubling(db, context: ApplyContext, item: str) -> int:
@@ -325,11 +201,10 @@ async def test_changed_logic_without_a_version_can_be_rolled_out_under_load():
         for name in fleet.names:
             await fleet.deploy(fleet.release(doubling), name)
             await load(12)
-            assert max(fleet.copies.values()) <= 3 * COPIES_MAX
         assert await fleet.stocks() == {"tea": told[-1]}
         assert {after - before for before, after in pairwise(told)} == {1, 2}
         assert [(await fleet.nodes["n1"].propose("tea", id=str(at))).result for at in range(len(told))] == told
-        assert await fleet.findings() == {}
+        assert set(await fleet.findings()) <= {"overruled"}
 
 
 @simulated

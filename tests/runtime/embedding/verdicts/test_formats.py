@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import msgpack
 
 from fencepost.outbox.state.codec import Enqueued
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.messages import MachineMessage
 from fencepost.raft.node.apply import verdicts
 from fencepost.raft.node.apply.cluster import decode_change, encode_change
-from fencepost.runtime.embedding.applying.marks import NOT_EXECUTED, mark_of, mark_of_scan, pack, unpack
+from fencepost.runtime.embedding.applying.marks import (
+    NOT_EXECUTED,
+    as_told,
+    is_known,
+    mark_of,
+    mark_of_scan,
+    pack,
+    unpack,
+)
+from fencepost.runtime.embedding.verdicts.messages import Failure, Report, decoded, encoded
 
 RECORDS = {
     '{"type":"admitted","version":2,"features":[4,9],"library":"3.40.1","rules":1,"votes":true}': verdicts.Admitted(
@@ -34,7 +45,18 @@ def test_records(text, record):
     assert decode_change(Entry(9, 1, EntryKind.CLUSTER, 0, text.encode())) == record
 
 
+def test_a_report_has_the_fields_of_release_0_7_0():
+    report = Report(1, 2, 3, {3: 9}, 4, True, "b", 5, Failure(6, 7, "E", True), 8, "d", False, True)
+    fields = [1, 2, 3, {3: 9}, 4, True, True, True, "b", "", 5, 6, 7, "E", True, 8, "d", False, True, False, False]
+    assert msgpack.decode(encoded(report).body) == fields
+    assert decoded(MachineMessage(0, msgpack.encode(fields))) == report
+    fields[5:7] = False, False  # The marks behind the applied index are then no votes.
+    assert decoded(MachineMessage(0, msgpack.encode(fields))) == report._replace(marks={}, is_provisional=True)
+    assert decoded(MachineMessage(0, msgpack.encode(fields[:5]))) is None
+
+
 def test_marks():
+    assert (as_told(0xA_6C09FF9D), is_known(as_told(2**64 - 1))) == (0x15, False)
     assert unpack(5, b"\x81\x02\x01") == {7: 1}
     assert (NOT_EXECUTED, mark_of(False, 7, b"r", ()), mark_of_scan(2**40 + 5)) == (1 << 32, 2 << 32, 5 << 32)
     assert mark_of(True, 7, b"r", ()) == 0xA_6C09FF9C

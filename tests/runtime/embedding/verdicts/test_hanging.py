@@ -65,8 +65,8 @@ async def test_outcomes_that_were_read_again_are_compared(window, caplog):
         last_index = (await fleet.nodes["n1"].propose("tea")).index
         fleet.alter("n3", "UPDATE stock SET count = 7")
         go_on()
-        repair = fleet.nodes["n3"]._started.server.verdicts.checker._repair
-        await eventually_async(lambda: fleet.copies["n3"] or repair.standing.differs_at)
+        file = fleet.nodes["n3"]._started.server.verdicts.checker._file
+        await eventually_async(lambda: fleet.copies["n3"] or file.standing.differs_at)
         assert f"the outcome of entry {last_index - 2} is not" in caplog.text
         await fleet.copied("n3")
         assert await fleet.stocks() == {"coffee": 2, "tea": WRITES}

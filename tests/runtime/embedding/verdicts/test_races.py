@@ -8,8 +8,8 @@ from itertools import count
 import pytest
 
 from fencepost import ApplyContext, ProposalAbandoned
+from fencepost.api.members import RemoveMember
 from fencepost.raft.node.apply.verdicts import Abandoned
-COPIES_MAX = 3
 
 from ..disk.support import pass_time, simulated
 from ..upgrades import V1, Fleet
@@ -99,35 +99,38 @@ async def test_a_success_that_only_one_of_two_equal_programs_has_is_reported():
         fleet.alter("n2", "DELETE FROM idle")
         assert (await node.propose("x", id="a")).result == 1
         await fleet.copied("n2")
-        assert "differs on n1 and on n2" in (await fleet.findings())["split"]
+        await pass_time(2)
+        assert "apply has raised at entry" in (await fleet.findings())["overruled"]
 
 
-@pytest.mark.parametrize("n1_is_older", [True, False])
+@pytest.mark.parametrize("is_lost", [False, True])
 @simulated
-async def test_a_mark_from_before_a_release_does_not_split_the_replicas(n1_is_older):
+async def test_a_new_leader_does_not_break_a_tie_against_what_a_caller_was_told(is_lost):
     def doubling(db, context: ApplyContext, item: str) -> int:
-        return add(db, item, 2)
+        return add(db, item, 1 + (item == "jam"))
 
-    applies = (corrected, doubling) if n1_is_older else (doubling, corrected)
-    async with Stores(*applies, corrected) as fleet:
-        await fleet.transfer_leadership("n1")
-        await pass_time(3)
-        fleet.nodes["n1"]._started.server.verdicts.decider._is_deciding = True  # Nothing is settled.
-        await fleet.stop("n3")
-        proposing = asyncio.ensure_future(fleet.nodes["n1"].propose("tea", timeout_s=0.1))
-        await asyncio.gather(proposing, return_exceptions=True)
-        await fleet.stop("n1", "n2", hand_over=False)
-        fleet.programs = dict.fromkeys(fleet.names, fleet.release(doubling))
-        await fleet.start("n1", "n2")
-        await fleet.nodes["n1"].propose("jam", id="jam")
-        await fleet.start("n3")
-        await pass_time(10)
-        assert "split" not in await fleet.findings()
-        assert await fleet.stocks() in ({"tea": 1, "jam": 2}, {"tea": 2, "jam": 2})
+    async with Stores(corrected, corrected, corrected) as fleet:
+        node = await begin(fleet)
+        fleet.machines["n3"]._annotated_apply = doubling
+        verdicts = node._started.server.verdicts
+        verdicts.members.send = verdicts.decider._record = lambda *_: None  # The leader dies before these go out.
+        told = (await node.propose("jam")).result
+        await pass_time(0.2)
+        await fleet.stop("n1", hand_over=False)
+        await pass_time(30)
+        assert not any(each.status.ready or fleet.copies for each in fleet.nodes.values())
+        if is_lost:
+            await fleet.ask(RemoveMember("n1"))
+            await pass_time(5)
+            assert "differs on n2 and on n3" in (await fleet.findings())["split"]
+        else:
+            await fleet.start("n1")
+            await fleet.copied("n3")
+            assert await fleet.stocks() == {"tea": 1, "jam": told}
 
 
 @simulated
-async def test_a_learner_of_a_program_that_stores_chance_serves_in_the_end():
+async def test_a_program_that_stores_chance_can_get_a_second_voter():
     chance = count()
 
     def apply(db, context: ApplyContext, item: str) -> None:
@@ -135,11 +138,11 @@ async def test_a_learner_of_a_program_that_stores_chance_serves_in_the_end():
 
     async with Stores(apply) as fleet:
         node, fleet.programs["n2"] = await begin(fleet), fleet.programs["n1"]
-        await node.add_member("n2", await fleet.start_new("n2"), learner=True)
-        for _ in range(COPIES_MAX + 2):
+        await node.add_member("n2", await fleet.start_new("n2"))
+        for _ in range(3):
             await node.propose("tea")
             await pass_time(2)
-        assert (fleet.nodes["n2"].status.ready, list(await fleet.findings())) == (True, ["split"])
+        assert (fleet.nodes["n2"].status.ready, "split" in await fleet.findings()) == (True, True)
 
 
 @simulated
@@ -157,23 +160,6 @@ async def test_a_query_does_not_raise_because_of_a_state_that_is_outvoted():
         await pass_time(0.02)
         await node.propose("x", id="a")
         assert await reading == 1
-
-
-@simulated
-async def test_a_node_that_has_used_up_its_copies_heals_after_a_rollback_while_another_is_down():
-    def doubling(db, context: ApplyContext, item: str) -> int:
-        return add(db, item, 2)
-
-    async with Stores(corrected, corrected, doubling) as fleet:
-        node = await begin(fleet)
-        for _ in range(COPIES_MAX + 1):
-            await node.propose("tea")
-            await pass_time(2)
-        assert "copies have not helped" in fleet.nodes["n3"].status.stalled
-        await fleet.stop("n2")
-        await fleet.deploy(fleet.release(corrected), "n3")
-        await fleet.copied("n3", COPIES_MAX + 1)
-        assert await fleet.stocks() == {"tea": COPIES_MAX + 2}
 
 
 @pytest.mark.parametrize("command", ["tea", "Tea"])

@@ -7,7 +7,6 @@ import pytest
 from fencepost import ApplyContext
 from fencepost.api.machine import KeepState
 from fencepost.base.errors import StorageCorrupt
-COPIES_MAX = 3
 
 from ..disk.support import accounts, deposit, pass_time, simulated
 from .support import Stores, add, corrected, faulty
@@ -29,7 +28,7 @@ async def strand(fleet, apply):
     await fleet.transfer_leadership("n3")
     await fleet.nodes["n3"].propose("tea")
     await fleet.deploy(fleet.release(apply), "n1")
-    for _ in range(COPIES_MAX + 1):
+    for _ in range(4):
         await fleet.nodes["n3"].propose("Tea")
         await pass_time(0.5)
     assert await remedies(fleet) == {"fencepost status"}
@@ -47,8 +46,7 @@ async def strand(fleet, apply):
 async def test_one_of_the_states_that_have_given_way_can_be_kept():
     async with Stores(*[corrected] * 3) as fleet:
         assert (await strand(fleet, doubling)).endswith("choose among n1, n2 with:  fencepost machine keep NODE")
-        async with fleet.client() as client:
-            await client.ask(KeepState("n1"))
+        assert "the state of n1 differs at entry" in (await fleet.ask(KeepState("n1"))).loss
         await fleet.nodes["n1"].propose("tea")
         await fleet.copied("n2", fleet.copies["n2"])
         assert (await fleet.stocks())["tea"] == 3
@@ -59,7 +57,7 @@ async def test_nodes_on_which_apply_raises_need_a_corrected_program():
     async with Stores(*[corrected] * 3) as fleet:
         assert (await strand(fleet, faulty)).endswith("correct the program")
         await fleet.deploy(fleet.release(corrected), "n1", "n2")
-        assert await fleet.stocks() == {"tea": 1, "Tea": COPIES_MAX + 2}
+        assert await fleet.stocks() == {"tea": 1, "Tea": 5}
 
 
 @simulated
