@@ -18,8 +18,10 @@ PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
 """These keep a node's report to its peers small."""
 DESCRIPTORS_CHECK = "descriptors"
 """The readiness check that a node has only while it cannot open files."""
+LAGS = "its state machine is over"
+"""How a member that only lags begins its reason. Nothing else in a finding tells a lag from a missing state."""
 _NEEDS_A_PERSON = ("node", Severity.ATTENTION)
-_ONLY_IN_REPORTS = frozenset({"replay-differs", "shrink-failed"})
+_ONLY_IN_REPORTS = frozenset({"replay-differs", "overruled", "shrink-failed"})
 """The causes whose facts a node reports to its peers, but does not have in its status."""
 
 
@@ -57,6 +59,12 @@ def _with_cause_of_silence(finding: Finding, refused: Container[str], running: C
 def halts_of(status: Status) -> list[Finding]:
     """The findings for which the cluster has halted. Every resource and source repeats one as its error."""
     return [each for each in status.findings or () if (each.cause, each.severity) == ("disagreement", Severity.FAILING)]
+
+
+def stateless_in(status: Status) -> dict[str, str]:
+    """The members that have no usable state, each with the reason. One that lags or is loading still has a state."""
+    found = (each.message.partition(" is stalled: ") for each in status.findings or () if each.cause == "node-stalled")
+    return {node: reason for node, _, reason in found if not reason.startswith(LAGS)}
 
 
 def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:

@@ -6,7 +6,7 @@ node that wrote them and compared with its own clock, never with another node's.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .entry import Entry, Snapshot
 
@@ -171,8 +171,8 @@ class Stalled(NamedTuple):
 class MachineMessage(NamedTuple):
     """About the outcomes of entries on the application's machine. Handled outside the core."""
 
-    kind: int
-    body: bytes
+    is_report: bool
+    fields: tuple[Any, ...]
 
     @property
     def term(self) -> int:

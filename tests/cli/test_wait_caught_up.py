@@ -1,6 +1,6 @@
 """``wait --for node=ID:caught-up``."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 import pytest
@@ -8,6 +8,8 @@ import pytest
 from fencepost.api.members import Member
 from fencepost.api.status import HistoryStatus
 from fencepost.cli.commands.health.wait import CaughtUp
+from fencepost.outbox.health.facts import Facts
+from fencepost.outbox.health.findings import assess
 
 
 @dataclass
@@ -17,13 +19,18 @@ class Nodes:
     applied: int = 100
     heard_at: float = -0.1
     now: float = 0
+    stalled: str = ""
+    reported: dict = field(default_factory=dict)
+    is_in_reach: bool = True
 
     async def ask(self, request):
         member = Member("n2", "voter", False, "", True, self.match, 0, self.now - self.heard_at)
-        return SimpleNamespace(commit_index=self.commit, members=[member], history=HistoryStatus())
+        status = {"history": HistoryStatus(), "stalled": "", "findings": assess(Facts(stalled_nodes=self.reported))}
+        return SimpleNamespace(commit_index=self.commit, members=[member], **status)
 
     async def look(self):
-        return SimpleNamespace(statuses=[SimpleNamespace(node_id="n2", applied_index=self.applied)])
+        own = SimpleNamespace(node_id="n2", applied_index=self.applied, stalled=self.stalled)
+        return SimpleNamespace(statuses=[own] if self.is_in_reach else [])
 
 
 @pytest.mark.parametrize(
@@ -33,6 +40,9 @@ class Nodes:
         pytest.param({"heard_at": -0.1}, False, id="silent since the wait began"),
         pytest.param({"match": 99}, False, id="lacks an entry"),
         pytest.param({"applied": 99}, False, id="still applying"),
+        pytest.param({"stalled": "damaged"}, False, id="has no state"),
+        pytest.param({"reported": {"n2": "damaged"}, "is_in_reach": False}, False, id="the leader knows of no state"),
+        pytest.param({"reported": {"n1": "damaged"}, "is_in_reach": False}, True, id="another has no state"),
         pytest.param({"commit": 9000, "now": 60, "heard_at": 60}, False, id="reached an outdated target"),
     ],
 )

@@ -149,7 +149,8 @@ KINDS: dict[str, tuple[str, str]] = {
     "Check": (
         "`check live`, `ready`, `lag`, `fences`, `quorum-critical`",
         "`check`, `ok`, `items`: name, ok, found, and what it was judged by (`live`: node, left_over, warning; `lag`: "
-        "behind, part; `fences`: guarantee, token, leader_token; `quorum-critical`: left)",
+        "behind, part; `fences`: guarantee, token, leader_token; `quorum-critical`: left); for `quorum-critical` also "
+        "`stateless`: why a member that was not counted has no usable state, by node",
     ),
     "ClusterEvent": (
         "`cluster events --follow`",

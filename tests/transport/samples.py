@@ -67,7 +67,10 @@ MESSAGES: list[Message] = [
     ClockQuery(5),
     NodeReport(b"\x81\xa4node\xa2n1"),
     Stalled("entry 7 cannot be applied", 7, False, True),
-    *(MachineMessage(kind, b"\x92\x01\x07") for kind in range(2)),
+    MachineMessage(
+        True, (5, 6, 8, {8: 0}, 9, True, True, False, "b", "", 4, 9, 2, "Error", True, 8, "rows", *[False] * 4)
+    ),
+    MachineMessage(False, (5, 6, 8, {7: 2**64 - 1, 8: 0}, "b", True, 9, frozenset(["n2"]))),
     ClockReading(5, 1_700_000_000_000_000_000),
     SnapshotWanted(3, 40),
     StateDigest(2000, [MachineDigest(2, bytes(range(9))), MachineDigest(3, b"")]),
@@ -75,7 +78,7 @@ MESSAGES: list[Message] = [
 
 
 def frame_type_of(message):
-    return FrameType(39 + message.kind if type(message) is MachineMessage else codec._MESSAGE_FRAME[type(message)])
+    return FrameType(40 - message.is_report if type(message) is MachineMessage else codec._MESSAGE_FRAME[type(message)])
 
 
 ANSWERS = [

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from functools import partial, reduce
+from functools import reduce
 from operator import getitem
+from types import GenericAlias
 from typing import Any, NamedTuple
 
 import msgspec
@@ -61,7 +62,7 @@ class FrameType(IntEnum):
     """Sent only to peers that announced ``reports``."""
     MACHINE_REPORT = 39
     MACHINE_OUTCOMES = 40
-    """These two carry the kinds of ``MachineMessage``, in order, from feature level 7."""
+    """These two carry a ``MachineMessage``, from feature level 7."""
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -274,9 +275,13 @@ def _decode_reply(data: bytes) -> Reply:
 
 _DECODE[FrameType.REPLY] = _decode_reply
 _MESSAGE_FRAME: dict[type[Any], int] = {body: int(t) for body, t in _MESSAGE_TYPES.items()}
-_MACHINE_FRAMES = (int(FrameType.MACHINE_REPORT), int(FrameType.MACHINE_OUTCOMES))
-_DECODE |= {frame: partial(MachineMessage, kind) for kind, frame in enumerate(_MACHINE_FRAMES)}
-MESSAGE_TYPES = frozenset([*_MESSAGE_FRAME.values(), *_MACHINE_FRAMES])
+_Marks = dict[int, int]
+_REPORT = (int, int, int, _Marks, int, bool, bool, bool, str, str, int, int, int, str, bool, int, str, *[bool] * 4)
+_decode_report = msgspec.msgpack.Decoder(GenericAlias(tuple, _REPORT)).decode
+_decode_outcomes = msgspec.msgpack.Decoder(tuple[int, int, int, _Marks, str, bool, int, frozenset[str]]).decode
+_DECODE[int(FrameType.MACHINE_REPORT)] = lambda body: MachineMessage(True, _decode_report(body))
+_DECODE[int(FrameType.MACHINE_OUTCOMES)] = lambda body: MachineMessage(False, _decode_outcomes(body))
+MESSAGE_TYPES = frozenset(map(int, [*_MESSAGE_FRAME.values(), FrameType.MACHINE_REPORT, FrameType.MACHINE_OUTCOMES]))
 """The frame types that carry a Raft message."""
 
 _SUBMIT = int(FrameType.SUBMIT)
@@ -306,7 +311,8 @@ def encode_message(message: Message) -> bytes:
             next_step="send snapshots in smaller chunks",
         )
     if type(message) is MachineMessage:
-        frame = encode_frame(_MACHINE_FRAMES[message.kind], message.body)
+        frame_type = FrameType.MACHINE_REPORT if message.is_report else FrameType.MACHINE_OUTCOMES
+        frame = encode_frame(frame_type, _encode(message.fields))
     else:
         frame = encode_frame(_MESSAGE_FRAME[type(message)], _encode(message))
     if len(frame) > BODY_BYTES_MAX + HEADER_BYTES:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import click
 from msgspec import UNSET
 
 from ....api.cluster import TransferLeader
+from ....api.findings import stateless_in
 from ....api.members import (
     AddMember,
     ListMembers,
@@ -67,7 +68,7 @@ _CHANGE_COLUMNS = (
     "--stale", is_flag=True, help="Accept the newest view that a node has, however old. Works without a leader."
 )
 def list_members(session: Session, stale: bool) -> None:
-    body = _newest_list(session) if stale else session.run(members_of)
+    body = _newest_list(session) if stale else session.run(members_of)[0]
     refused = [] if stale else refused_among(session, body.members)
     footer, in_table = [*_state_of(body), *map(refusal_text, refused)], session.render.format == "table"
     if stale:
@@ -96,10 +97,13 @@ def _newest_list(session: Session) -> MemberList:
     return session.run(lambda client: client.ask(request, endpoint=address, leader=False))
 
 
-async def members_of(client: Client) -> MemberList:
-    """Ask the leader for the list of members, with a linearizable read."""
+async def members_of(client: Client) -> tuple[MemberList, Status]:
+    """Ask the leader for the list of members, with a linearizable read, and for its status."""
     try:
-        return await client.ask(ListMembers())
+        status = await client.ask(GetStatus())
+        # A leader without a state cannot serve that read, so its lease has to do.
+        consistency = Consistency.STALE if status.stalled and status.confirmed else None
+        return await client.ask(ListMembers(consistency=consistency)), status
     except FencepostError as error:
         if not error.next_step or error.next_step == "fencepost status":
             error.next_step = "fencepost member list --stale  shows the view of any running node"
@@ -125,6 +129,10 @@ def refusal_text(node: str) -> str:
         f"the leader refuses {node}, whose data was wiped or has another history; a restart does not help:  "
         "fencepost explain HISTORY_CONFLICT"
     )
+
+
+def stateless_lines(stateless: Mapping[str, str]) -> list[str]:
+    return [f"{node} does not count, because it has no usable state: {reason}" for node, reason in stateless.items()]
 
 
 def refused_members(session: Session) -> list[str]:
@@ -250,9 +258,9 @@ def promote(session: Session, node: str, dry_run: bool) -> None:
 @yes_option
 def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
     deadline = session.deadline(CHANGE_TIMEOUT_S)
-    members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S).members
+    listed, leader = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S)
     plan = change(session, RemoveMember(node, dry_run=True), deadline)
-    warnings = consequences(members, plan.configuration, node)
+    warnings = consequences(listed.members, plan.configuration, node) + stateless_lines(stateless_in(leader))
     certificate = _certificate_warnings(session, node)
     if dry_run:
         show_change("remove", node, "none", plan, [*warnings, *certificate])
@@ -263,7 +271,7 @@ def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
         confirm(f"Remove {node}")
         # Start the timeout now, so that time spent at the prompt is not counted.
         deadline = session.deadline(CHANGE_TIMEOUT_S)
-    if any(row.leader and row.node == node for row in members):
+    if any(row.leader and row.node == node for row in listed.members):
         moved = change(session, TransferLeader(), deadline)
         session.render.notice(f"{moved.leader} leads now, in term {moved.term}")
     done = change(session, RemoveMember(node), deadline)

@@ -60,7 +60,7 @@ def config(
     except ValueError as error:
         raise UsageProblem(f"--http: {error}; nothing was written") from error
     example = load(like, environment={})
-    listed = session.run(members_of)
+    listed, _ = session.run(members_of)
     members, incarnation = listed.members, listed.incarnation
     known = {example.node.id: example.node.peer, **example.peers}
     peers = {row.node: dialable(row.address) or dialable(known.get(row.node, "")) for row in members}

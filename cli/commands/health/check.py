@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from ....api.findings import stateless_in
 from ....api.members import Member
 from ....api.remedies import with_direct_remedies
 from ....api.resources import GetFences
@@ -27,6 +28,7 @@ from ..cluster.member import (
     members_of,
     refusal_text,
     refused_among,
+    stateless_lines,
 )
 from ..completers import member_names, resource_names
 from . import health_notes
@@ -160,7 +162,7 @@ def _is_starting(status: Status) -> bool:
     help="The maximum lag in entries.",
 )
 def lag(session: Session, entries: int) -> None:
-    members = session.run(members_of).members
+    members = session.run(members_of)[0].members
     refused = refused_among(session, members)
     rows = []
     for member in members:
@@ -185,15 +187,20 @@ def _last_contact(member: Member) -> str:
 @subcommand(
     examples=("fencepost check quorum-critical n3", "fencepost check quorum-critical n3 -o json"),
     help="Check that NODE can be stopped without losing the majority. A voter that has not answered the leader for "
-    f"{SILENT_S:g} s does not count. Exit code 8 if NODE is needed.",
+    f"{SILENT_S:g} s does not count. Nor does one whose application's machine has no usable state, unless NODE has "
+    "none either. A machine that only lags or is loading has a state. Exit code 8 if NODE is needed.",
 )
 @click.argument("node", shell_complete=member_names)
 def quorum_critical(session: Session, node: str) -> None:
-    body = session.run(members_of)
+    body, leader = session.run(members_of)
     members = {member.node: member for member in body.members}
     if node not in members:
         raise NotFound(f"{node} is not a member of this cluster", next_step="fencepost member list")
-    there = {name for name, member in members.items() if name != node and is_responsive(member)}
+    silent = [name for name, member in members.items() if not is_responsive(member)]
+    stateless = stateless_in(leader)
+    if node in stateless:  # Stopping it costs only a vote, and may be the way to repair it.
+        stateless = {}
+    there = members.keys() - {node, *silent, *stateless}
     rows = []
     for name, voters in (("voters", body.configuration.voters), ("outgoing", body.configuration.outgoing)):
         if not voters:
@@ -207,10 +214,10 @@ def quorum_critical(session: Session, node: str) -> None:
         rows.append(
             _row("leader", True, f"{node} leads: fencepost cluster transfer-leader first avoids an election timeout")
         )
-    silent = [name for name, member in members.items() if not is_responsive(member)]
     footer = [f"not counted, because they do not answer the leader: {' '.join(silent)}"] if silent else []
-    footer += map(refusal_text, refused_among(session, body.members))
-    _show(session, "quorum-critical", rows, f"without {node} there is no majority of", "fencepost member list", *footer)
+    footer += [*stateless_lines(stateless), *map(refusal_text, refused_among(session, body.members))]
+    failed = f"without {node} there is no majority of"
+    _show(session, "quorum-critical", rows, failed, "fencepost member list", *footer, stateless=stateless)
 
 
 # -- the fences -------------------------------------------------------------------------------------

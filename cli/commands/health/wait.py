@@ -10,6 +10,7 @@ from functools import partial
 import click
 
 from ....api.commands import GetCommand
+from ....api.findings import stateless_in
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ....base.settings import did_you_mean
@@ -17,7 +18,7 @@ from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import TERMINAL
 from ....transport.client.api import Client
 from ...app import Session, UsageProblem, subcommand
-from ..cluster.member import is_responsive, members_of, refusal_text
+from ..cluster.member import is_responsive, members_of, refusal_text, stateless_lines
 from .leadership import leader_of, require_leader
 from .survey import GLANCE_S, STATUS_TIMEOUT_S, Look, survey
 
@@ -42,8 +43,9 @@ applied=N          every reachable member (or the only endpoint) has applied N
 command=ID:done    the command has ended, with any outcome
 command=ID:STATE   the command is in that state
 
-In a rolling restart, wait for node=ID:caught-up before stopping the next node. Exit code 8 if the condition does not
-hold within --timeout (default 30s); 3 or 4 if there was no node or no leader at that time.""",
+In a rolling restart, wait for node=ID:caught-up before stopping the next node. A member whose application's machine
+has no usable state has neither caught up nor applied N. Exit code 8 if the condition does not hold within --timeout
+(default 30s); 3 or 4 if there was no node or no leader at that time.""",
 )
 @click.option("--for", "condition", required=True, metavar="WHAT", help="The condition.")
 async def wait(session: Session, condition: str) -> None:
@@ -129,6 +131,8 @@ async def _applied(look: Look, index: int) -> tuple[bool, str]:
     view = await look()
     require_leader(view)
     answering = [(each, each.status) for each in view.nodes if each.status and each.member and each.part != "waiting"]
+    if stateless := {each.node: status.stalled for each, status in answering if status.stalled}:
+        return False, "; ".join(stateless_lines(stateless))
     applied = {each.node: status.applied_index for each, status in answering}
     excluded = "".join(f"; {each.node} is excluded" for each, _ in answering if each.part == "excluded")
     found = ", ".join(f"{node}:{at}" for node, at in applied.items()) or "on no member"
@@ -153,18 +157,23 @@ class CaughtUp:
         if self._now() - self._began > ROUND_S:
             # Make a linearizable read first, because until then a new leader's commit index may be outdated.
             await members_of(client)
-            self._target = (await client.ask(GetStatus())).commit_index
+            leader = await client.ask(GetStatus())
+            self._target = leader.last_index if leader.stalled else leader.commit_index  # A stalled one made no read.
             self._began = self._now()
         elapsed_s = self._now() - self._began
-        members = {row.node: row for row in (await members_of(client)).members}
+        listed, leader = await members_of(client)
+        members = {row.node: row for row in listed.members}
         if node not in members:
             return False, f"{node} is not a member{did_you_mean(node, members)}"
         # The leader keeps the match index of a stopped node, so the node must also have answered during this round.
         has_answered = is_responsive(members[node], within_s=elapsed_s)
         if not has_answered and not is_responsive(members[node]):  # At the start of a round, nobody has answered yet.
-            is_refused = node in (await client.ask(GetStatus())).history.conflicts
+            is_refused = node in leader.history.conflicts
             return False, refusal_text(node) if is_refused else f"{node} does not answer the leader"
         own = [each for each in (await look()).statuses if each.node_id == node]
+        # The node knows first, but may be out of this client's reach.
+        if reason := own[0].stalled if own else stateless_in(leader).get(node):
+            return False, stateless_lines({node: reason})[0]
         index = min([members[node].match_index or 0, *(each.applied_index for each in own)])
         if index >= self._target and not has_answered:
             return False, f"{node} has not answered the leader in the last {elapsed_s:.1f} s"

@@ -127,7 +127,7 @@ class Mistakes:
             await self._nemesis.inject("lose_state")
             await self._clients.see_all_alike()
         await self._see_findings(
-            lambda causes: causes <= {"abandoned", "migration-failed"}, "no finding about replicas"
+            lambda causes: causes <= {"abandoned", "migration-failed", "overruled"}, "no split and no stalled node"
         )
 
     async def _correct_raising(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from ....api.findings import LAGS
 from ....base.logs import get_logger
 from ....base.units import SECOND
 from ....raft.node.apply.staging import Condition, Phase
@@ -13,8 +14,6 @@ from ....storage.shortage import Shortage
 
 LAG_TIMEOUTS = 5
 """A machine lags once a committed entry has waited for it for this many election timeouts."""
-LAGS = "its state machine is over"
-"""How the reason begins. Nothing else in a member's report tells a lag from a missing state."""
 
 _LOG = get_logger("fencepost.embedding")
 

@@ -1,14 +1,11 @@
-"""What the nodes tell each other about their machines. The core and the transport carry it as bytes.
+"""What the nodes tell each other about their machines. The core and the transport see only the fields' types.
 
 Releases since 0.7.0 read these messages, so the order of the encoded fields must not change.
 """
 
 from __future__ import annotations
 
-from types import GenericAlias
-from typing import NamedTuple
-
-import msgspec
+from typing import Any, NamedTuple
 
 from ....raft.core.messages import MachineMessage
 from ..applying.marks import Marks
@@ -84,49 +81,17 @@ class Outcomes(NamedTuple):
 END_PAUSE = Outcomes(0, 0, 0, {}, "", True, 0)
 """An announcement without entries tells a node that has given way to take its copy now. Release 0.7.0 ignores it."""
 
-_REPORT, _OUTCOMES = range(2)
-_encode = msgspec.msgpack.Encoder().encode
-_decode_outcomes = msgspec.msgpack.Decoder(Outcomes).decode
-_REPORT_FIELDS = (
-    int,
-    int,
-    int,
-    Marks,
-    int,
-    bool,
-    bool,
-    bool,
-    str,
-    str,
-    int,
-    int,
-    int,
-    str,
-    bool,
-    int,
-    str,
-    *[bool] * 4,
-)
-_decode_report = msgspec.msgpack.Decoder(GenericAlias(tuple, _REPORT_FIELDS)).decode
-
 
 def encoded(message: Report | Outcomes) -> MachineMessage:
     if isinstance(message, Outcomes):
-        return MachineMessage(_OUTCOMES, _encode(message))
-    # The constants fill the fields that only release 0.7.0 uses. That release takes the place of ``is_verified`` as a
-    # demand to split the replicas, but only beside a ``differs_at``, and a node never reports both.
+        return MachineMessage(False, message)
+    # The constants fill the fields that only release 0.7.0 uses. That release reads ``is_verified`` as a demand to
+    # split the replicas, but only beside a ``differs_at``, and a node never reports both.
     votes = (*message[:5], not message.is_provisional, True, message.able, message.build, "", message.copied_at)
-    return MachineMessage(_REPORT, _encode((*votes, *message.failure, *message[9:13], False, False)))
+    return MachineMessage(True, (*votes, *message.failure, *message[9:13], False, False))
 
 
-def decoded(message: MachineMessage) -> Report | Outcomes | None:
-    """None if the message cannot be read."""
-    try:
-        if message.kind == _OUTCOMES:
-            return _decode_outcomes(message.body)
-        fields = _decode_report(message.body)
-    except (msgspec.DecodeError, UnicodeError):
-        return None
+def report_in(fields: tuple[Any, ...]) -> Report:
     after, applied, staged, marks, read_index, is_final, votes, able, build, _, copied_at = fields[:11]
     if not votes:
         marks = {index: mark for index, mark in marks.items() if index <= applied}

@@ -109,10 +109,12 @@ class MachineCalls:
             lines.append(f"no scan has compared the rows of {', '.join(unknown)} yet")
         return (*lines, *(described(node, facts[node].drift) for node in sorted(facts)))
 
-    def _after_scan(self, timeout_s: float, reply: Reply[Any], go_on: Callable[[Verdicts, PendingCall], None]) -> None:
+    def _after_scan(
+        self, timeout_s: float, reply: Reply[Any], go_on: Callable[[Verdicts, PendingCall], None], *, waits: bool = True
+    ) -> None:
         """A split or a restart makes a scan begin. If the state is small, its result is worth waiting for."""
         call = PendingCall(self.loop, reply, timeout_s, _unknown)
-        ends_at = self.loop.now() + min(timeout_s / 2, SCAN_WAIT_S) * SECOND
+        ends_at = self.loop.now() + min(timeout_s / 2, SCAN_WAIT_S) * SECOND * waits
 
         def look() -> None:
             verdicts = self._leading()
@@ -189,7 +191,7 @@ class MachineCalls:
 
     @serves(KeepState)
     def keep(self, request: KeepState, reply: Reply[StateKept]) -> None:
-        self._after_scan(request.limit_s, reply, partial(self._keep, request))
+        self._after_scan(request.limit_s, reply, partial(self._keep, request), waits=request.dry_run)
 
     def _keep(self, request: KeepState, verdicts: Verdicts, call: PendingCall) -> None:
         node = request.node

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
+from ....api.findings import LAGS
 from ....api.handlers.levels import FeatureLevels
 from ....api.handlers.transfer import TransferCalls
 from ....base.errors import Busy
@@ -17,14 +18,14 @@ from ....raft.node.apply.staging import Phase
 from ....raft.ports import Randomness
 from ...ports import PeerNetwork
 from ..hosts.interface import Site
-from ..hosts.lag import LAGS, LagWatch
+from ..hosts.lag import LagWatch
 from ..hosts.staging import Staging
 from .checker import Checker
 from .decider import Decider
 from .gate import ProgramGate
 from .lookahead import Lookahead
 from .members import Members
-from .messages import Report, decoded
+from .messages import Outcomes, Report, report_in
 from .repair import StandingFile
 from .scans import Scans
 from .stalling import StallWatch
@@ -67,11 +68,11 @@ class Verdicts:
         if staging.keeps_files or program.abandons:
             loop.observe(LagWatch(loop, site.directory.shortage))
 
-    def _heard(self, peer: str, data: MachineMessage) -> None:
-        if isinstance(message := decoded(data), Report):
-            self.decider.heard(peer, message)
-        elif message is not None:
-            self.checker.told(peer, message)
+    def _heard(self, peer: str, message: MachineMessage) -> None:
+        if message.is_report:
+            self.decider.heard(peer, report_in(message.fields))
+        else:
+            self.checker.told(peer, Outcomes._make(message.fields))
 
     def admits(self, proposal: bytes) -> bool:
         """Whether the leader may append this proposal now. Raises like :meth:`ProgramGate.admits`."""

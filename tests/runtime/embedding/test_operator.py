@@ -185,7 +185,7 @@ async def test_a_choice_says_which_state_has_what_the_callers_were_told(kept):
         assert plan.loss == plan.differences[int(kept[1])] == (await ask(fleet, KeepState(kept))).loss
         await pass_time(5)
         await release(fleet, first)
-        await pass_time(2)
+        await pass_time(6)
         overruled = (await ask(fleet, GetMachine())).findings.overruled
         assert {node: lost in each.reason for node, each in overruled.items()} == ({"n1": True} if kept == "n1" else {})
 

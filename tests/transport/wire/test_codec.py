@@ -130,7 +130,7 @@ def test_damaged_body_is_refused_or_decodes_to_the_right_type(frame_type: FrameT
             refused += 1
             continue
         assert type(decoded) is type(value)
-        assert decode_body(frame_type, encode(decoded)) == decoded
+        assert decode_body(frame_type, encode(getattr(decoded, "fields", decoded))) == decoded
     assert refused
 
 

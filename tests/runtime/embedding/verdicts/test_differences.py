@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
-from itertools import count, pairwise
+from itertools import count, pairwise, repeat
 
 import msgspec
 import pytest
@@ -73,37 +73,44 @@ async def lose_files(fleet, name):
         path.unlink()
 
 
-@pytest.mark.parametrize("majority", ["copy", "confirmed copy", "tie"])
+@pytest.mark.parametrize("winner", ["tie", "copy"])
 @simulated
-async def test_a_node_that_loses_to_a_tie_or_an_unconfirmed_copy_names_the_entry_until_that_is_dismissed(majority):
+async def test_a_sound_node_that_loses_to_an_edit_names_the_entry_until_that_is_dismissed(monkeypatch, winner):
     async with Stores(taking, taking, taking, retained_entries=0) as fleet:
         await fleet.transfer_leadership("n1")
         await fleet.nodes["n1"].propose("give")
         await pass_time(3)
+        monkeypatch.setattr(scans.Scans, "_begin_if_due", lambda self: None)
         await lose_files(fleet, "n3")
-        if majority == "copy":
-            await fleet.stop("n2")
-        if majority != "tie":
+        fleet.alter("n1", ALTER)
+        if winner == "copy":
             await fleet.start("n3")
             await fleet.copied("n3")
-            await pass_time(3)
-        fleet.alter("n2", ALTER)
         applied = await fleet.nodes["n1"].propose("give", id="a")
-        if majority == "copy":
-            (fleet.folder / "n2.state-sums").unlink()
         await fleet.start()
         await fleet.copied("n2")
         await fleet.restart("n2")
-        await pass_time(5)
-        assert (applied.result, await fleet.stocks()) == (10, {"tea": 10})
-        found = await fleet.findings()
-        assert list(found) == ["overruled"] * (majority != "confirmed copy")
-        if found:
-            assert ("table stock at entry" if majority == "copy" else f"entry {applied.index} is") in found["overruled"]
-            assert list((await fleet.ask(GetMachine())).findings.overruled) == ["n2"]
-            await fleet.ask(DismissFindings())
-            await pass_time(2)
-            assert await fleet.findings() == {}
+        await pass_time(7)
+        assert (applied.result, await fleet.stocks(), list(await fleet.findings())) == (5, {"tea": 5}, ["overruled"])
+        assert f"entry {applied.index} is not the cluster's" in (await fleet.findings())["overruled"]
+        assert (await fleet.ask(GetMachine())).findings.overruled["n2"].entry == applied.index
+        await fleet.ask(DismissFindings())
+        await fleet.restart("n2")
+        await pass_time(7)
+        assert await fleet.findings() == {}
+
+
+@simulated
+async def test_a_copy_that_a_scan_has_confirmed_outvotes_a_node_without_a_finding():
+    async with Stores(taking, taking, taking, retained_entries=0) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("give")
+        for name in ("n2", "n3"):
+            fleet.alter(name, ALTER)
+            await fleet.nodes["n1"].propose("give")
+            await fleet.copied(name)
+            await pass_time(3)
+        assert (await fleet.stocks(), await fleet.findings()) == ({"tea": 15}, {})
 
 
 def storing(value):
@@ -118,11 +125,11 @@ def storing(value):
 @asynccontextmanager
 async def under_load(fleet, name):
     """Gives the results that the callers are told."""
-    told = []
+    told, ids = [], count()
 
     async def call():
         while True:
-            told.append((await fleet.nodes[name].propose("tea")).result)
+            told.append((await fleet.nodes[name].propose("tea", id=str(next(ids)))).result)
             await pass_time(0.1)
 
     hurry = fleet.delay(name, 0.1)  # Some entry is always on its way.
@@ -152,7 +159,7 @@ async def test_a_program_that_stores_chance_keeps_running_and_is_split_once_ever
 
 @simulated
 async def test_a_canary_stays_out_ever_longer_and_two_nodes_with_its_release_take_over():
-    old, new = storing(lambda: 1), storing(lambda: 1000)
+    old, new = storing(repeat(1).__next__), storing(repeat(1000).__next__)
     async with Stores(old, old, new) as fleet:
         await fleet.transfer_leadership("n1")
         async with under_load(fleet, "n1") as told:

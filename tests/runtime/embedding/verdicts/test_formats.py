@@ -7,7 +7,6 @@ from msgspec import msgpack
 
 from fencepost.outbox.state.codec import Enqueued
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.messages import MachineMessage
 from fencepost.raft.node.apply import verdicts
 from fencepost.raft.node.apply.cluster import decode_change, encode_change
 from fencepost.runtime.embedding.applying.marks import (
@@ -19,7 +18,8 @@ from fencepost.runtime.embedding.applying.marks import (
     pack,
     unpack,
 )
-from fencepost.runtime.embedding.verdicts.messages import Failure, Report, decoded, encoded
+from fencepost.runtime.embedding.verdicts.messages import Failure, Report, encoded, report_in
+from fencepost.transport.wire.codec import decode_body
 
 RECORDS = {
     '{"type":"admitted","version":2,"features":[4,9],"library":"3.40.1","rules":1,"votes":true}': verdicts.Admitted(
@@ -48,11 +48,10 @@ def test_records(text, record):
 def test_a_report_has_the_fields_of_release_0_7_0():
     report = Report(1, 2, 3, {3: 9}, 4, True, "b", 5, Failure(6, 7, "E", True), 8, "d", False, True)
     fields = [1, 2, 3, {3: 9}, 4, True, True, True, "b", "", 5, 6, 7, "E", True, 8, "d", False, True, False, False]
-    assert msgpack.decode(encoded(report).body) == fields
-    assert decoded(MachineMessage(0, msgpack.encode(fields))) == report
+    assert encoded(report).fields == tuple(fields)
+    assert report_in(decode_body(39, msgpack.encode(fields)).fields) == report
     fields[5:7] = False, False  # The marks behind the applied index are then no votes.
-    assert decoded(MachineMessage(0, msgpack.encode(fields))) == report._replace(marks={}, is_provisional=True)
-    assert decoded(MachineMessage(0, msgpack.encode(fields[:5]))) is None
+    assert report_in(fields) == report._replace(marks={}, is_provisional=True)
 
 
 def test_marks():

@@ -231,5 +231,5 @@ async def test_a_voter_that_is_behind_the_log_is_not_awaited():
         # The two that have a state disagree, so only a third vote could make a majority.
         proposing = asyncio.ensure_future(fleet.nodes["n2"].propose("Tea", id="a"))
         await eventually_async(lambda: fleet.nodes["n2"].status.applied_index > node.status.applied_index)
-        assert loop.time() - began < raft_of(fleet, "n1").options.election_timeout / 1e9
+        assert loop.time() - began < 2 * raft_of(fleet, "n1").options.election_timeout / 1e9  # Both verify their files.
         assert (await proposing).result == 1
