@@ -296,7 +296,7 @@ class WiredNode:
         facts.rewrite = self.staging.host.rewrite if self.staging else None
         facts.changed_result = self.replays.difference if self.replays else None
         if self.verdicts is not None:
-            self.verdicts.checker.add_to(facts)
+            self.verdicts.checker.repair.add_to(facts)
         self.priorities.add_to(facts)
         return facts
 

@@ -129,7 +129,7 @@ class Deployment(Programs):
         if error["event"] == "apply_failed":
             return any(word in error["error"] for word in ("dozen", "gross", "UNIQUE constraint failed: index 'one'"))
         if error["event"] == "needs_attention":
-            return error["cause"] in ("abandoned", "migration-failed", "node-stalled")
+            return error["cause"] in ("abandoned", "migration-failed", "node-stalled", "overruled")
         return error["event"] in (GAVE_WAY, "applying_stalled", TOO_OLD)
 
     def _check_running(self) -> None:

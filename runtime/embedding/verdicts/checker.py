@@ -1,4 +1,4 @@
-"""Every node's side of the verdicts: it votes, compares its outcomes with the cluster's, and gives way."""
+"""Every node's side of the verdicts: it votes, and compares its outcomes with the cluster's."""
 
 from __future__ import annotations
 
@@ -6,48 +6,33 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 
 from ....base.logs import get_logger
-from ....outbox.health.facts import NodeFacts, Overruled
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role, RoleChange
 from ....raft.node.apply.backlog import PIECE_ENTRIES
-from ....raft.node.apply.verdicts import Abandoned, Admitted, Dismiss, Keep, Settled, Split, Verdict
-from ....raft.node.loop import RaftLoop
-from ....raft.node.observers import LoopObserver
+from ....raft.node.apply.verdicts import Abandoned, Admitted, Settled, Verdict
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
 from ..applying.marks import Marks, agree, behind, is_known
-from ..hosts.staging import Staging
 from .decide import subject_of
-from .drift import DriftWatch, described
 from .known import KnownOutcomes, unpacked
-from .lookahead import Lookahead
-from .members import Members
 from .messages import Failure, Outcomes, Report
-from .repair import CopyPause, StandingFile
+from .parts import Part, Shared
+from .repair import Repair
 
 _LOG = get_logger("fencepost.embedding")
 
 
-class Checker(LoopObserver):
+class Checker(Part):
     """It is the ``Clearance`` of the node's ``Staging``: an entry is applied only once the cluster has its outcome."""
 
-    def __init__(
-        self,
-        loop: RaftLoop,
-        staging: Staging,
-        lookahead: Lookahead,
-        file: StandingFile,
-        members: Members,
-        decide: Callable[[], None],
-        reports: Callable[[], Mapping[str, Report]],
-    ) -> None:
+    def __init__(self, shared: Shared, decide: Callable[[], None], reports: Callable[[], Mapping[str, Report]]) -> None:
         """If this node leads, ``decide`` is called in place of sending a report, and ``reports`` are the members'."""
-        self._loop, self._staging, self._lookahead, self._file = loop, staging, lookahead, file
-        self._members, self._decide, self._reports = members, decide, reports
-        self._program = staging.applier.program
+        super().__init__(shared)
+        loop, staging, lookahead, _, file = shared
+        self._file, self._decide, self._reports, self._program = file, decide, reports, staging.applier.program
         self._features = frozenset(self._program.features.known)
         self._premature = file.premature(staging.applier.skip_entries, loop.raft.log.last_index)
-        self.pause, self.drift = CopyPause(loop, members.boot_of), DriftWatch(file)
+        self.repair = Repair(shared, self._lone_failure, self._vote_soon)
         self._known = KnownOutcomes(loop, lookahead, self._has_learned)
         self._usual: tuple[Admitted | None, Orders] | None = None
         """The orders for most batches, and the program to which they belong."""
@@ -55,8 +40,6 @@ class Checker(LoopObserver):
         """The ``through`` of this leader's last announcement, and the highest ``read_index`` of any."""
         self._vote_at, self._owes_vote = 0, False
         """When the next report is due at the latest, and whether it has new marks."""
-        self._is_pausing = False
-        """Whether this node has given way, and does not ask for a copy yet."""
         self._look_at = self._awaited = 0
         """When this node next looks whether a vote is disputed, and which entry was waiting at the last look."""
         self._verifying = self._verified = 0
@@ -75,7 +58,7 @@ class Checker(LoopObserver):
         self._left_out: set[int] = set()
         """See ``Batch.left_out``. The record that abandons such an entry may be read only after its replay."""
 
-    # -- Clearance ------------------------------------------------------------------------------------
+    # -- Clearance ----------------------------------------------------------------------------------
 
     def look_ahead(self, index: int, older: Iterable[Entry] = ()) -> None:
         if found := self._lookahead.read(index, older):
@@ -160,48 +143,28 @@ class Checker(LoopObserver):
 
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None:
         if had_given_way:
-            self.pause.begin()
+            self.repair.begin_pause()
         if is_copy or self._staging.host.is_empty:  # In the second case, the wrong files were moved away.
             self._file.store(differs_at=0, difference="")
         self._check()
-        self._show()
+        self.repair.show()
 
     # -- the cluster's outcomes ---------------------------------------------------------------------
 
     def _follow(self, at: int, verdict: Verdict) -> None:
-        standing = self._file.standing
         self._known.read(at, verdict)
         if isinstance(verdict, Settled):
             self._drop_marks(verdict.through)
         elif isinstance(verdict, Abandoned):
             self._abandoned(verdict.index)
-        elif isinstance(verdict, Dismiss):
-            if standing.overruled and verdict.through >= standing.overruled.entry and at > standing.overruled_at:
-                self._file.store(overruled=None, overruled_at=0)
-        elif isinstance(verdict, Keep) and verdict.node != self._loop.raft.node_id:
-            self._file.store(differs_at=0, difference="")
-            self.pause.end()
-            self.give_way(at + 1, f"an operator has chosen the state of {verdict.node}")
-        elif isinstance(verdict, Split | Keep):
-            if isinstance(verdict, Keep):
-                self._is_kept(at)
-            if 0 < standing.differs_at <= at:
-                self._file.store(differs_at=0, difference="")
-                self._show()
-
-    def _is_kept(self, at: int) -> None:
-        """If the chosen state contradicts what callers were told, a finding goes on saying so."""
-        drift, name = self.drift.drift, self._loop.raft.node_id
-        if 0 < drift.since <= at:  # A restarted node reads the record again.
-            if drift.count:
-                self._note(drift.first, f"{described(name, drift)}, and an operator has kept it")
-            self.drift.begin_after(at)
+        else:
+            self.repair.follow(at, verdict)
 
     def _abandoned(self, index: int) -> None:
         staging = self._staging
         if staging.failure is not None and staging.failure.index == index:
             staging.go_on()
-            self._show()
+            self.repair.show()
         elif self._has_applied(index):
             self._applied_anyway(index)
 
@@ -212,7 +175,7 @@ class Checker(LoopObserver):
     def told(self, peer: str, outcomes: Outcomes) -> None:
         """The leader announces outcomes on which a majority agrees. A stalled node makes do with their records."""
         if not outcomes.through:
-            self.pause.end()
+            self.repair.end_pause()
         elif peer == self._loop.raft.leader and not self._loop.applier.stalled:
             self._needs_reading = max(self._needs_reading, outcomes.read_index)
             self._told = outcomes.through
@@ -244,23 +207,26 @@ class Checker(LoopObserver):
                     if not self._agrees(index, own, known):
                         return self._differs(index, known)
                     if not is_known(theirs):
-                        self.drift.compare(index, own, theirs, self._lookahead.scans.get(index))
+                        self.repair.drift.compare(index, own, theirs, self._lookahead.scans.get(index))
                 unsettled.popleft()
             if known.through > staging.reached_index:
                 break
             self._known.drop_first()
-        if (failure := staging.failure) and self._fails_alone(failure) and not self._loop.applier.stalled:
+        if staging.failure and (failure := self._lone_failure()) and not self._loop.applier.stalled:
             is_firm = not self._known or self._known.first().firm
             self._has_lost(failure.index, f"apply has raised at entry {failure.index}", is_firm=is_firm)
-            self._show()
+            self.repair.show()
         return None
 
-    def _fails_alone(self, failure: CannotApply) -> bool:
+    def _lone_failure(self) -> CannotApply | None:
+        """The failure of this node's machine, once the cluster has settled that entry without it."""
+        failure = self._staging.failure
         # An announcement can overtake the record that abandons the entry.
-        is_settled = failure.index <= self._known.through and self._lookahead.read_index >= self._needs_reading
-        return is_settled and bool(failure.error) and self.survives(failure)
+        if failure is None or failure.index > self._known.through or self._lookahead.read_index < self._needs_reading:
+            return None
+        return failure if failure.error and self.survives(failure) else None
 
-    # -- giving way ---------------------------------------------------------------------------------
+    # -- losing a vote ------------------------------------------------------------------------------
 
     def _differs(self, index: int, known: Outcomes) -> None:
         if self._staging.host.damage is not None:  # The node lacks its state, which explains the difference.
@@ -270,23 +236,19 @@ class Checker(LoopObserver):
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
             difference += f", which came from another program{library}"
         self._has_lost(index, difference, is_firm=known.firm)
-        self.give_way(index, difference)
+        self.repair.give_way(index, difference)
 
     def outvoted(self, index: int, difference: str) -> None:
         """A majority has another digest. Each copy makes a scan begin, so a confirmed scan has confirmed them all."""
         record = self._lookahead.record
         self._has_lost(index, difference, is_firm=record.compared_index == record.pass_index)
-        self.give_way(index, difference)
+        self.repair.give_way(index, difference)
 
     def _has_lost(self, index: int, difference: str, *, is_firm: bool) -> None:
         if not is_firm:
             lost = f"{self._loop.raft.node_id} has given way to a tie, a minority or an unconfirmed copy"
-            self._note(index, f"{lost}, and may have been right: {difference}")
+            self.repair.overruled(index, f"{lost}, and may have been right: {difference}")
         self._verify(index)
-
-    def _note(self, index: int, reason: str) -> None:
-        if self._file.standing.overruled is None:
-            self._file.store(overruled=Overruled(index, reason), overruled_at=self._lookahead.read_index)
 
     def _verify(self, index: int) -> None:
         """Verify the checksums, until this entry has its verdict. If they are wrong, the node lacks its state."""
@@ -308,36 +270,7 @@ class Checker(LoopObserver):
 
     def _applied_anyway(self, index: int) -> None:
         if index > self._lookahead.record.split_index:
-            self.give_way(index, f"entry {index} was applied, and the cluster has abandoned it")
-
-    def give_way(self, index: int, difference: str) -> None:
-        if not self._file.standing.differs_at:
-            _LOG.error("state_differs", index=index, reason=difference, next_step="fencepost explain STATE_DIVERGED")
-            self._file.store(differs_at=index, difference=difference)
-            self._show()
-
-    def _show(self) -> None:
-        """Bring the machine's condition up to date, and ask for a copy if one would help."""
-        standing, failure = self._file.standing, self._staging.failure
-        waits = "this node waits for a copy of the state"
-        self._is_pausing, self._vote_at = not self.pause.is_over, 0
-        if self._is_pausing:
-            waits = "its last copy has not helped, so this node pauses before it takes another"
-        if standing.differs_at:
-            index = min(standing.differs_at, self._lookahead.read_index)
-            reason = f"its state differs: {standing.difference}; {waits}"
-            self._staging.give_way(reason, index, wants_copy=not self._is_pausing)
-        elif failure is not None and self._fails_alone(failure):
-            reason = f"{failure}; {waits}" if failure.copy_helps else str(failure)
-            self._staging.give_way(reason, failure.index, wants_copy=failure.copy_helps and not self._is_pausing)
-        else:
-            self._is_pausing = False
-            self._staging.is_sound()
-
-    def add_to(self, facts: NodeFacts) -> None:
-        facts.overruled = self._file.standing.overruled
-        if self._lookahead.record.split:
-            facts.drift, facts.tables = self.drift.drift, self.drift.tables(self._loop.applier.cluster.machine)
+            self.repair.give_way(index, f"entry {index} was applied, and the cluster has abandoned it")
 
     # -- voting -------------------------------------------------------------------------------------
 
@@ -374,6 +307,9 @@ class Checker(LoopObserver):
     def is_applied_alone(self) -> bool:
         return bool(self._unsettled) and self._unsettled[0][0] <= self._loop.applier.last_applied
 
+    def _vote_soon(self) -> None:
+        self._vote_at = 0
+
     def _vote(self) -> None:
         raft = self._loop.raft
         self._vote_at, self._owes_vote = self._loop.now() + raft.options.heartbeat_interval, False
@@ -402,12 +338,12 @@ class Checker(LoopObserver):
             self._lookahead.continue_from(snapshot.last_index, self._loop.applier.cluster.machine)
             self._known.continue_from_lookahead()
         self._begin(snapshot.last_index)
-        self.drift.begin_after(snapshot.last_index)
+        self.repair.drift.begin_after(snapshot.last_index)
         if self._program.compares:  # Otherwise no scan would ever confirm the copy.
             self._file.store(copied_at=snapshot.last_index)
 
     def stopped(self) -> None:
-        self._file.store(drift=self.drift.drift)
+        self._file.store(drift=self.repair.drift.drift)
 
     def before_turn_ends(self, now: int) -> None:
         if now >= self._look_at:
@@ -421,9 +357,7 @@ class Checker(LoopObserver):
                 self._vote()
             return
         raft = self._loop.raft
-        self.pause.look()
-        if self._is_pausing and self.pause.is_over:
-            self._show()
+        self.repair.look(now)
         self._drop_marks(min(raft.log.previous_index, self._loop.applier.last_applied))
         self._lookahead.forget(min(raft.log.previous_index, self._loop.applier.last_applied))
         self.skipped = {index for index in self.skipped if index > raft.log.previous_index}

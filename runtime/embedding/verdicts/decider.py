@@ -9,16 +9,12 @@ from ....base.logs import get_logger
 from ....raft.core.events import Role, RoleChange, Spare
 from ....raft.core.quorum import quorum_value
 from ....raft.node.apply.verdicts import Abandoned, Settled, Split, Verdict
-from ....raft.node.loop import RaftLoop
-from ....raft.node.observers import LoopObserver
 from ...peer_reports import PeerReports
 from ..applying.marks import Marks, behind, pack
-from ..hosts.staging import Staging
 from .checker import Checker
 from .decide import Decision, Settle, Tally, Wait, decide, split_for
-from .lookahead import Lookahead
-from .members import Members
 from .messages import Failure, Outcomes, Report
+from .parts import Part, Shared
 from .recorder import Recorder
 from .rejoining import Rejoining
 from .stalling import REPORT_LIFE_TIMEOUTS
@@ -34,12 +30,12 @@ RECORD_HEARTBEATS = 2
 _RECORD_BYTES_OF_MARK = 24
 
 
-class Decider(LoopObserver):
-    def __init__(self, loop: RaftLoop, staging: Staging, lookahead: Lookahead, members: Members, checker: Checker):
-        self._loop, self._staging, self._lookahead = loop, staging, lookahead
-        self._members, self._checker, network = members, checker, members.network
-        self._recorder = Recorder(loop, lookahead)
-        self._heard = PeerReports[Report](loop, network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout)
+class Decider(Part):
+    def __init__(self, shared: Shared, checker: Checker) -> None:
+        super().__init__(shared)
+        loop, self._checker, self._recorder = shared.loop, checker, Recorder(shared.loop, shared.lookahead)
+        life_ns = REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout
+        self._heard = PeerReports[Report](loop, shared.members.network, life_ns)
         self._look_at = 0
         self._is_deciding = False
         self._spare = frozenset[str]()

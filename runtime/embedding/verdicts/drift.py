@@ -8,7 +8,7 @@ from zlib import crc32
 from ....outbox.health.facts import Drift, NodeFacts, Tables
 from ....raft.node.apply.verdicts import MachineRecord, Scan
 from ..applying.marks import ENQUEUES, as_told, is_known
-from .repair import StandingFile
+from .standing import StandingFile
 
 
 class DriftWatch:

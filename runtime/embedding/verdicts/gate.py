@@ -19,14 +19,10 @@ from ....base.logs import get_logger
 from ....raft.core.entry import Entry, EntryKind, Snapshot
 from ....raft.core.events import Role
 from ....raft.node.apply.verdicts import Admitted
-from ....raft.node.loop import RaftLoop
-from ....raft.node.observers import LoopObserver
 from ....raft.node.waiters.proposals import ProposalSink
 from ....storage.directory.identity import DataDirectory
 from ..applying.features import common
-from ..hosts.staging import Staging
-from .lookahead import Lookahead
-from .members import Members
+from .parts import Part, Shared
 from .recorder import Recorder
 
 _LOG = get_logger("fencepost.node")
@@ -34,23 +30,12 @@ _REMEDY = "upgrade every node before you use it"
 HELD = "waits for `fencepost machine upgrade`"
 
 
-class ProgramGate(LoopObserver):
-    def __init__(
-        self,
-        loop: RaftLoop,
-        staging: Staging,
-        lookahead: Lookahead,
-        members: Members,
-        directory: DataDirectory,
-        levels: FeatureLevels,
-    ) -> None:
-        self._loop, self._staging, self._lookahead, self._members = loop, staging, lookahead, members
-        self._program = staging.applier.program
-        self._directory = directory
-        self._peers = members.network.identities
-        self._levels = levels
-        self._raising = _Raising()
-        self._recorder = Recorder(loop, lookahead)
+class ProgramGate(Part):
+    def __init__(self, shared: Shared, directory: DataDirectory, levels: FeatureLevels) -> None:
+        super().__init__(shared)
+        self._directory, self._levels = directory, levels
+        self._program, self._peers = shared.staging.applier.program, shared.members.network.identities
+        self._raising, self._recorder = _Raising(), Recorder(shared.loop, shared.lookahead)
         self._look_at = 0
         self._lacking: tuple[object, int, frozenset[str]] = (None, -1, frozenset())
         """The features that cannot be used, after the record and the number of handshakes from which they follow."""

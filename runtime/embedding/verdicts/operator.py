@@ -82,18 +82,11 @@ class MachineCalls:
             program = AdmittedProgram(verdicts.gate.version, admitted.library, admitted.rules, admitted.votes)
         if record.pass_ns:
             comparison = Comparison(record.pass_ns, record.scan is not None, record.compared_index == record.pass_index)
-        members = self._members(verdicts)
-        versions, found = verdicts.gate.status(), _findings(verdicts, self.reports())
-        return MachineStatus(
-            self.cluster_id,
-            program,
-            versions,
-            members,
-            found,
-            comparison,
-            record.shrink_index,
-            self._differences(verdicts),
-        )
+        parts = program, verdicts.gate.status(), self._members(verdicts), _findings(verdicts, self.reports())
+        return MachineStatus(self.cluster_id, *parts, comparison, record.shrink_index, self._differences(verdicts))
+
+    def _is_scanned(self, verdicts: Verdicts) -> bool:
+        return verdicts.compares and bool(self.loop.raft.peers)
 
     def _facts(self) -> dict[str, NodeFacts]:
         return {each.node: each for each in self.reports()}
@@ -121,7 +114,7 @@ class MachineCalls:
             record, reports = verdicts.lookahead.record, verdicts.decider.reports()
             able = {node for node in verdicts.members.voters() if node not in reports or reports[node].able}
             awaited = able.difference(verdicts.members.disconnected(), latest_hashes(self._facts(), record.split_index))
-            if record.split and awaited and self.loop.now() < ends_at:
+            if record.split and awaited and self._is_scanned(verdicts) and self.loop.now() < ends_at:
                 return call.later(_POLL_S, look)
             return go_on(verdicts, call)
 
@@ -159,7 +152,8 @@ class MachineCalls:
         indexes += [each.entry for each in found.overruled.values()]
         hashes, again = latest_hashes(self._facts(), split_index), []
         sides = ([node for node in hashes if hashes[node] == each] for each in hashes.values())
-        if found.split and any(is_majority(self.loop.raft.configuration, side) for side in sides):
+        has_majority = any(is_majority(self.loop.raft.configuration, side) for side in sides)
+        if found.split and (has_majority or not self._is_scanned(verdicts)):
             indexes.append(split_index)
         elif found.split and not indexes:
             why = "; ".join(self._differences(verdicts))
@@ -174,11 +168,8 @@ class MachineCalls:
     @serves(UpgradeMachine)
     def upgrade(self, request: UpgradeMachine, reply: Reply[VersionAllowed]) -> None:
         verdicts = self._leading()
-        status, common, failed = (
-            verdicts.gate.status(),
-            verdicts.gate.common_version(),
-            verdicts.lookahead.record.failed_migration,
-        )
+        status, common = verdicts.gate.status(), verdicts.gate.common_version()
+        failed = verdicts.lookahead.record.failed_migration
         is_failed = failed is not None and failed.version > status.version
         reasons = [f"{node} {reason}" for node, reason in status.held_back_by.items() if reason != HELD]
         if reasons and (common == status.version or is_failed):

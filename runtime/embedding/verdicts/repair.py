@@ -1,21 +1,17 @@
-"""What a node stores about its own state, and when it may take a copy after it has given way."""
+"""What a node does once its state is known not to be the cluster's: it serves nothing, and takes a copy."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
-
-import msgspec
-from msgspec.structs import replace
 
 from ....base.logs import get_logger
 from ....base.units import SECOND
-from ....outbox.health.facts import Drift, Overruled
+from ....outbox.health.facts import NodeFacts, Overruled
 from ....raft.node.apply.staging import Phase
-from ....raft.node.loop import RaftLoop
-from ....storage.directory.formatting import MACHINE_STANDING
-from ....storage.directory.identity import DataDirectory
-from ....storage.statefiles import decode_state, read_optional, write_state
+from ....raft.node.apply.verdicts import Dismiss, Keep, Split, Verdict
+from ..applying.applier import CannotApply
+from .drift import DriftWatch, described
+from .parts import Part, Shared
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -27,78 +23,89 @@ SOUND_NS = 3600 * SECOND
 """After this time without a copy, the pause begins anew."""
 
 
-class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The body of the file ``machine``. The other fields of release 0.7.0 are ignored."""
-
-    differs_at: int = 0
-    """The index at which the state was found to be wrong; 0 if it is not known to be."""
-    difference: str = ""
-    copied_at: int = 0
-    """The index of the last copy that this node has taken."""
-    overruled: Overruled | None = None
-    """The first verdict against this node that may have been wrong, until an operator dismisses it."""
-    overruled_at: int = 0
-    """How far the log had been read then. A dismissal before this index was about something else."""
-    drift: Drift = Drift()
-    premature_skips: tuple[int, ...] = ()
-    """The ``skip_entries`` that were given before this incarnation had such an entry."""
-
-
-class StandingFile:
-    def __init__(self, directory: DataDirectory, *, keeps_files: bool) -> None:
-        self._directory, self._keeps_files = directory, keeps_files
-        self._path = directory.path / MACHINE_STANDING
-        data = read_optional(directory.disk, self._path)
-        stored = decode_state(self._path, MACHINE_STANDING, data) if data is not None else {}
-        self.standing = self._stored = msgspec.convert(stored, Standing)
-
-    def premature(self, skip_entries: frozenset[int], last_index: int) -> frozenset[int]:
-        """After a restore, the indexes are used again, and a setting that was left behind would hit other commands."""
-        earlier, is_restored = self.standing.premature_skips, self._directory.incarnation > 1
-        found = sorted(each for each in skip_entries if is_restored and (each > last_index or each in earlier))
-        if found:
-            _LOG.warning("skip_entries_ignored", entries=found, next_step="remove them; they are from before a restore")
-        self.store(premature_skips=tuple(found))
-        return frozenset(found)
-
-    def store(self, **changes: Any) -> None:
-        standing = self.standing = replace(self.standing, **changes)
-        if not self._keeps_files:  # A start rebuilds the state.
-            standing = replace(standing, differs_at=0, difference="")
-        if standing != self._stored:
-            directory, body = self._directory, msgspec.to_builtins(standing)
-            directory.reserve.retry_if_full(lambda: write_state(directory.disk, self._path, MACHINE_STANDING, body))
-            self._stored = standing
-
-
-class CopyPause:
-    """A node whose program differs gives way again after each copy, and each copy costs the leader time."""
-
-    def __init__(self, loop: RaftLoop, boot_of: Callable[[str], int]) -> None:
-        self._loop, self._boot_of = loop, boot_of
-        self._boots: list[int] = []
-        self._pause_ns = self._ends_at = self._rested_at = 0
-        self._idle_at = loop.now()
+class Repair(Part):
+    def __init__(self, shared: Shared, lone_failure: Callable[[], CannotApply | None], changed: Callable[[], None]):
+        """``lone_failure`` gives the entry that only this node cannot apply. ``changed`` follows each ``show``."""
+        super().__init__(shared)
+        self._file, self._lone_failure, self._changed = shared.file, lone_failure, changed
+        self.drift = DriftWatch(shared.file)
+        self._is_pausing = False
+        """Whether this node has given way, and does not ask for a copy yet."""
+        self._pause_ns = self._pause_ends_at = self._rested_at = 0
+        """The last doubling pause and its end, and the end of the rest that ``REST_FACTOR`` demands."""
+        self._idle_at = self._loop.now()
         """The last time at which no copy was being received or loaded."""
+        self._boots: list[int] = []
 
-    @property
-    def is_over(self) -> bool:
-        return self._loop.now() >= max(self._ends_at, self._rested_at)
+    def give_way(self, index: int, difference: str) -> None:
+        if not self._file.standing.differs_at:
+            _LOG.error("state_differs", index=index, reason=difference, next_step="fencepost explain STATE_DIVERGED")
+            self._file.store(differs_at=index, difference=difference)
+            self.show()
 
-    def begin(self) -> None:
-        """A copy has been installed."""
+    def show(self) -> None:
+        """Bring the machine's condition up to date, and ask for a copy if one would help."""
+        standing, pauses = self._file.standing, self._loop.now() < max(self._pause_ends_at, self._rested_at)
+        waits = "this node waits for a copy of the state"
+        if pauses:
+            waits = "its last copy has not helped, so this node pauses before it takes another"
+        if standing.differs_at:
+            index = min(standing.differs_at, self._lookahead.read_index)
+            self._staging.give_way(f"its state differs: {standing.difference}; {waits}", index, wants_copy=not pauses)
+        elif failure := self._lone_failure():
+            reason = f"{failure}; {waits}" if failure.copy_helps else str(failure)
+            self._staging.give_way(reason, failure.index, wants_copy=failure.copy_helps and not pauses)
+        else:
+            pauses = False
+            self._staging.is_sound()
+        self._is_pausing = pauses
+        self._changed()
+
+    def follow(self, at: int, verdict: Verdict) -> None:
+        """Act on the verdict at this index, if it is about the nodes' states. A restarted node reads it again."""
+        standing, drift, name = self._file.standing, self.drift.drift, self._loop.raft.node_id
+        if isinstance(verdict, Dismiss) and standing.overruled:
+            if verdict.through >= standing.overruled.entry and at > standing.overruled_at:
+                self._file.store(overruled=None, overruled_at=0)
+        elif isinstance(verdict, Keep) and verdict.node != name:
+            self._file.store(differs_at=0, difference="")
+            self.end_pause()
+            self.give_way(at + 1, f"an operator has chosen the state of {verdict.node}")
+        elif isinstance(verdict, Split | Keep) and 0 < standing.differs_at <= at:
+            self._file.store(differs_at=0, difference="")
+            self.show()
+        if verdict == Keep(name) and 0 < drift.since <= at:
+            if drift.count:
+                self.overruled(drift.first, f"{described(name, drift)}, and an operator has kept it")
+            self.drift.begin_after(at)
+
+    def overruled(self, index: int, reason: str) -> None:
+        if self._file.standing.overruled is None:
+            self._file.store(overruled=Overruled(index, reason), overruled_at=self._lookahead.read_index)
+
+    def add_to(self, facts: NodeFacts) -> None:
+        facts.overruled = self._file.standing.overruled
+        if self._lookahead.record.split:
+            facts.drift, facts.tables = self.drift.drift, self.drift.tables(self._loop.applier.cluster.machine)
+
+    # -- the pause between copies -------------------------------------------------------------------
+
+    def begin_pause(self) -> None:
+        """A copy has been installed. If the node's program differs, it will soon give way again."""
         now = self._loop.now()
-        doubled = 2 * self._pause_ns if now < self._ends_at + SOUND_NS else 0
+        doubled = 2 * self._pause_ns if now < self._pause_ends_at + SOUND_NS else 0
         self._pause_ns = min(max(doubled, self._loop.raft.options.election_timeout), PAUSE_MAX_NS)
-        self._ends_at, self._rested_at = now + self._pause_ns, now + REST_FACTOR * (now - self._idle_at)
+        self._pause_ends_at, self._rested_at = now + self._pause_ns, now + REST_FACTOR * (now - self._idle_at)
 
-    def end(self) -> None:
-        self._ends_at = self._rested_at = min(self._ends_at, self._loop.now())
+    def end_pause(self) -> None:
+        self._pause_ends_at = self._rested_at = min(self._pause_ends_at, self._loop.now())
 
-    def look(self) -> None:
+    def look(self, now: int) -> None:
         """Call this regularly. A member that is restarted may have another program, so the pause then begins anew."""
         raft = self._loop.raft
         if raft.incoming is None and self._loop.applier.condition.phase is not Phase.LOADING:
-            self._idle_at = self._loop.now()
-        if (boots := list(map(self._boot_of, raft.peers))) != self._boots:
-            self._boots, self._pause_ns, self._ends_at = boots, 0, 0
+            self._idle_at = now
+        if (boots := list(map(self._members.boot_of, raft.peers))) != self._boots:
+            self._boots, self._pause_ns, self._pause_ends_at = boots, 0, 0
+        if self._is_pausing and now >= max(self._pause_ends_at, self._rested_at):
+            self.show()

@@ -5,13 +5,9 @@ from __future__ import annotations
 from ....base.units import MILLISECOND, SECOND
 from ....raft.core.events import RoleChange
 from ....raft.node.apply.verdicts import Scan, Scanned
-from ....raft.node.loop import RaftLoop
-from ....raft.node.observers import LoopObserver
-from ..hosts.staging import Staging
 from .decide import is_majority, originals
 from .decider import Decider
-from .lookahead import Lookahead
-from .members import Members
+from .parts import Part, Shared
 from .recorder import Recorder
 
 SCAN_EVERY_NS = 600 * SECOND
@@ -19,11 +15,10 @@ SCAN_EVERY_NS = 600 * SECOND
 SLICE_EVERY_NS = 250 * MILLISECOND
 
 
-class Scans(LoopObserver):
-    def __init__(self, loop: RaftLoop, staging: Staging, lookahead: Lookahead, decider: Decider, members: Members):
-        self._loop, self._staging, self._lookahead = loop, staging, lookahead
-        self._decider, self._members = decider, members
-        self._recorder = Recorder(loop, lookahead)
+class Scans(Part):
+    def __init__(self, shared: Shared, decider: Decider) -> None:
+        super().__init__(shared)
+        self._decider, self._recorder = decider, Recorder(shared.loop, shared.lookahead)
         self._look_at = 0
         self._compared: dict[str, tuple[int, int]] = {}
         """The process and the copy of each member, when this leader began its last pass."""

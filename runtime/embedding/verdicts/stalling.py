@@ -24,15 +24,12 @@ from ....base.units import SECOND
 from ....raft.core.events import Role, RoleChange
 from ....raft.core.messages import Stalled
 from ....raft.node.apply.staging import Phase
-from ....raft.node.loop import RaftLoop
-from ....raft.node.observers import LoopObserver
 from ....raft.ports import Randomness
 from ...peer_reports import PeerReports
 from ..applying.applier import CannotApply
 from ..hosts.lag import LAG_TIMEOUTS
-from ..hosts.staging import Staging
 from .decide import is_majority
-from .members import Members
+from .parts import Part, Shared
 
 _LOG = get_logger("fencepost.node")
 
@@ -42,26 +39,18 @@ REWRITE_LAG_NS = 60 * SECOND
 """For how long a leader that rewrites its file may lag before it hands over. Its disk may be hanging."""
 
 
-class StallWatch(LoopObserver):
+class StallWatch(Part):
     def __init__(
-        self,
-        loop: RaftLoop,
-        staging: Staging,
-        survives: Callable[[CannotApply], bool],
-        members: Members,
-        transfers: TransferCalls,
-        randomness: Randomness,
+        self, shared: Shared, survives: Callable[[CannotApply], bool], transfers: TransferCalls, randomness: Randomness
     ) -> None:
-        self._staging, self._survives = staging, survives
-        self._loop = loop
-        self._members, self._network = members, members.network
-        self._transfers = transfers
-        self._randomness = randomness
+        super().__init__(shared)
+        loop, self._network = shared.loop, shared.members.network
+        self._survives, self._transfers, self._randomness = survives, transfers, randomness
         self._logged = ""
         self._report_at = self._hand_over_at = self._untroubled_at = self._excused_until = 0
         self._last_index_at_start = loop.raft.log.last_index
         self._heard = PeerReports[Stalled](
-            loop, members.network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout
+            loop, self._network, REPORT_LIFE_TIMEOUTS * loop.raft.options.election_timeout
         )
         self._stopping = False
         self._appended_by_itself = False

@@ -26,9 +26,10 @@ from .gate import ProgramGate
 from .lookahead import Lookahead
 from .members import Members
 from .messages import Outcomes, Report, report_in
-from .repair import StandingFile
+from .parts import Shared
 from .scans import Scans
 from .stalling import StallWatch
+from .standing import StandingFile
 
 RECORD_WAIT_S = 0.5
 """How long a planned stop waits for the last outcomes to be recorded."""
@@ -52,19 +53,21 @@ class Verdicts:
     ) -> None:
         loop, program = site.loop, staging.applier.program
         self._site, self._staging = site, staging
-        members = self.members = Members(loop, network, program.abilities())
-        lookahead = self.lookahead = Lookahead(loop.raft, loop.applier.cluster.machine)
+        self.members = Members(loop, network, program.abilities())
+        self.lookahead = Lookahead(loop.raft, loop.applier.cluster.machine)
         file = StandingFile(site.directory, keeps_files=staging.keeps_files)
-        checker = self.checker = Checker(loop, staging, lookahead, file, members, self._own_vote, self._reports)
-        self.decider: Decider = Decider(loop, staging, lookahead, members, checker)
-        self.gate = ProgramGate(loop, staging, lookahead, members, site.directory, levels)
-        self.stalls = StallWatch(loop, staging, checker.survives, members, transfers, randomness)
+        shared = Shared(loop, staging, self.lookahead, self.members, file)
+        checker = self.checker = Checker(shared, self._own_vote, self._reports)
+        self.decider: Decider = Decider(shared, checker)
+        self.gate = ProgramGate(shared, site.directory, levels)
+        self.stalls = StallWatch(shared, checker.survives, transfers, randomness)
+        self.compares = program.compares
         loop.listen(MachineMessage, self._heard)
         loop.listen(Stalled, self.stalls.heard)
         for observer in (checker, self.decider, self.gate, self.stalls):
             loop.observe(observer)
         if program.compares:
-            loop.observe(Scans(loop, staging, lookahead, self.decider, members))
+            loop.observe(Scans(shared, self.decider))
         if staging.keeps_files or program.abandons:
             loop.observe(LagWatch(loop, site.directory.shortage))
 

@@ -190,7 +190,7 @@ async def test_another_machine_on_disk_that_has_succeeded_alone_takes_the_state_
         for name in ("n1", "n2"):
             cluster.machines[name].apply = lambda context, cents: cents // 0
         # As if n3 went down after it has applied the entry, and before it learns the verdict.
-        cluster.nodes["n3"]._started.server.verdicts.checker.give_way = lambda *difference, **options: None
+        cluster.nodes["n3"]._started.server.verdicts.checker.repair.give_way = lambda *difference, **options: None
         await abandoned(node, 100)
         await cluster.stop("n3", hand_over=False)
         assert cluster.files["n3"].written[0] == 103
