@@ -61,10 +61,15 @@ def halts_of(status: Status) -> list[Finding]:
     return [each for each in status.findings or () if (each.cause, each.severity) == ("disagreement", Severity.FAILING)]
 
 
-def stateless_in(status: Status) -> dict[str, str]:
-    """The members that have no usable state, each with the reason. One that lags or is loading still has a state."""
+def stalls_in(status: Status) -> dict[str, str]:
+    """The members whose machine applies nothing or lags, each with the reason."""
     found = (each.message.partition(" is stalled: ") for each in status.findings or () if each.cause == "node-stalled")
-    return {node: reason for node, _, reason in found if not reason.startswith(LAGS)}
+    return {node: reason for node, _, reason in found}
+
+
+def stateless_in(status: Status) -> dict[str, str]:
+    """Those of them that have no usable state. A member that lags or is loading still has one."""
+    return {node: reason for node, reason in stalls_in(status).items() if not reason.startswith(LAGS)}
 
 
 def findings_of_all(nodes: Sequence[Status]) -> list[Finding]:

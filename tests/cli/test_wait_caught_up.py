@@ -25,8 +25,8 @@ class Nodes:
 
     async def ask(self, request):
         member = Member("n2", "voter", False, "", True, self.match, 0, self.now - self.heard_at)
-        status = {"history": HistoryStatus(), "stalled": "", "findings": assess(Facts(stalled_nodes=self.reported))}
-        return SimpleNamespace(commit_index=self.commit, members=[member], **status)
+        status = {"history": HistoryStatus(), "findings": assess(Facts(stalled_nodes=self.reported))}
+        return SimpleNamespace(commit_index=self.commit, members=[member], node_id="n3", confirmed=True, **status)
 
     async def look(self):
         own = SimpleNamespace(node_id="n2", applied_index=self.applied, stalled=self.stalled)

@@ -9,7 +9,7 @@ import click
 from msgspec import UNSET
 
 from ....api.cluster import TransferLeader
-from ....api.findings import stateless_in
+from ....api.findings import stalls_in, stateless_in
 from ....api.members import (
     AddMember,
     ListMembers,
@@ -101,8 +101,8 @@ async def members_of(client: Client) -> tuple[MemberList, Status]:
     """Ask the leader for the list of members, with a linearizable read, and for its status."""
     try:
         status = await client.ask(GetStatus())
-        # A leader without a state cannot serve that read, so its lease has to do.
-        consistency = Consistency.STALE if status.stalled and status.confirmed else None
+        # A leader whose machine applies nothing or lags cannot serve that read, so its lease has to do.
+        consistency = Consistency.STALE if status.confirmed and status.node_id in stalls_in(status) else None
         return await client.ask(ListMembers(consistency=consistency)), status
     except FencepostError as error:
         if not error.next_step or error.next_step == "fencepost status":

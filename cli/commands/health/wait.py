@@ -10,7 +10,7 @@ from functools import partial
 import click
 
 from ....api.commands import GetCommand
-from ....api.findings import stateless_in
+from ....api.findings import stalls_in, stateless_in
 from ....api.status import GetStatus
 from ....base.errors import CheckFailed, FencepostError, NotFound, TlsFailed
 from ....base.settings import did_you_mean
@@ -158,7 +158,8 @@ class CaughtUp:
             # Make a linearizable read first, because until then a new leader's commit index may be outdated.
             await members_of(client)
             leader = await client.ask(GetStatus())
-            self._target = leader.last_index if leader.stalled else leader.commit_index  # A stalled one made no read.
+            has_read = leader.node_id not in stalls_in(leader)
+            self._target = leader.commit_index if has_read else leader.last_index
             self._began = self._now()
         elapsed_s = self._now() - self._began
         listed, leader = await members_of(client)

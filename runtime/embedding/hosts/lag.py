@@ -42,7 +42,9 @@ class LagWatch(LoopObserver):
         elif phase is Phase.READY and is_late:
             advice = "unless it is migrating or catching up, check its apply and its disk"
             if (staging := applier.staging) and staging.staged_index > applier.last_applied and not staging.busy:
-                advice = "it waits for the other nodes' outcomes, so check them and the network"
+                advice = (
+                    "it waits for the other nodes' outcomes, so check the network, and start or remove absent voters"
+                )
             reason = f"{LAGS} {self._limit_ns / SECOND:g} s behind the log; {self._shortage.reason() or advice}"
             applier.condition = Condition(Phase.LAGGING, reason)
             _LOG.warning("applying_lags", applied_index=applier.last_applied, reason=reason)

@@ -18,6 +18,7 @@ from .known import KnownOutcomes, unpacked
 from .messages import Failure, Outcomes, Report
 from .parts import Part, Shared
 from .repair import Repair
+from .standing import doubt_of
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -246,8 +247,7 @@ class Checker(Part):
 
     def _has_lost(self, index: int, difference: str, *, is_firm: bool) -> None:
         if not is_firm:
-            lost = f"{self._loop.raft.node_id} has given way to a tie, a minority or an unconfirmed copy"
-            self.repair.overruled(index, f"{lost}, and may have been right: {difference}")
+            self.repair.overruled(index, doubt_of(self._loop.raft.node_id, difference))
         self._verify(index)
 
     def _verify(self, index: int) -> None:

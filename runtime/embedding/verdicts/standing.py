@@ -17,7 +17,7 @@ _LOG = get_logger("fencepost.embedding")
 
 
 class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The other fields of release 0.7.0 are ignored."""
+    """A file of release 0.7.0 has further fields."""
 
     differs_at: int = 0
     """The index at which the state was found to be wrong; 0 if it is not known to be."""
@@ -33,13 +33,19 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     """The ``skip_entries`` that were given before this incarnation had such an entry."""
 
 
+def doubt_of(node: str, difference: str) -> str:
+    return f"{node} has given way to a tie, a minority or an unconfirmed copy, and may have been right: {difference}"
+
+
 class StandingFile:
     def __init__(self, directory: DataDirectory, *, keeps_files: bool) -> None:
         self._directory, self._keeps_files = directory, keeps_files
         self._path = directory.path / MACHINE_STANDING
         data = read_optional(directory.disk, self._path)
         stored = decode_state(self._path, MACHINE_STANDING, data) if data is not None else {}
-        self.standing = self._stored = msgspec.convert(stored, Standing)
+        self.standing = self._stored = found = msgspec.convert(stored, Standing)
+        if stored.get("disputes"):  # That is how release 0.7.0 says that the node may have been right.
+            self.store(overruled=Overruled(found.differs_at, doubt_of(directory.node_id, found.difference)))
 
     def premature(self, skip_entries: frozenset[int], last_index: int) -> frozenset[int]:
         """After a restore, the indexes are used again, and a setting that was left behind would hit other commands."""

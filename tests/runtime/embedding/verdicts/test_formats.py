@@ -19,7 +19,12 @@ from fencepost.runtime.embedding.applying.marks import (
     unpack,
 )
 from fencepost.runtime.embedding.verdicts.messages import Failure, Report, encoded, report_in
+from fencepost.storage.directory.formatting import MACHINE_STANDING
+from fencepost.storage.statefiles import write_state
 from fencepost.transport.wire.codec import decode_body
+
+from ..disk.support import pass_time, simulated
+from .support import Stores, corrected
 
 RECORDS = {
     '{"type":"admitted","version":2,"features":[4,9],"library":"3.40.1","rules":1,"votes":true}': verdicts.Admitted(
@@ -60,3 +65,18 @@ def test_marks():
     assert (NOT_EXECUTED, mark_of(False, 7, b"r", ()), mark_of_scan(2**40 + 5)) == (1 << 32, 2 << 32, 5 << 32)
     assert mark_of(True, 7, b"r", ()) == 0xA_6C09FF9C
     assert mark_of(True, 7, b"", [Enqueued(6, 0, 1, 0, "a")]) == 0x862575D00000003
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_node_that_has_disputed_a_verdict_under_0_7_0_takes_a_copy_and_says_so():
+    async with Stores(corrected, corrected, corrected) as fleet:
+        index = (await fleet.nodes["n1"].propose("tea")).index
+        directory = fleet.nodes["n3"]._started.server.directory
+        await fleet.stop("n3")
+        body = {"differs_at": index, "difference": "rows", "disputes": True, "copies": 3, "builds": {"n1": "b"}}
+        write_state(directory.disk, directory.path / MACHINE_STANDING, MACHINE_STANDING, body)
+        await fleet.start("n3")
+        await fleet.copied("n3")
+        await pass_time(7)
+        assert (await fleet.findings())["overruled"].endswith("may have been right: rows")

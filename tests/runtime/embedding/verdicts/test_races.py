@@ -8,11 +8,11 @@ from itertools import count
 import pytest
 
 from fencepost import ApplyContext, ProposalAbandoned
-from fencepost.api.members import RemoveMember
 from fencepost.raft.node.apply.verdicts import Abandoned
 
+from ....waiting import eventually_async
 from ..disk.support import pass_time, simulated
-from ..upgrades import V1, Fleet
+from ..upgrades import V1, Fleet, cli
 from .support import Stores, add, corrected, faulty, stock
 
 pytestmark = pytest.mark.slow
@@ -103,30 +103,41 @@ async def test_a_success_that_only_one_of_two_equal_programs_has_is_reported():
         assert "apply has raised at entry" in (await fleet.findings())["overruled"]
 
 
-@pytest.mark.parametrize("is_lost", [False, True])
-@simulated
-async def test_a_new_leader_does_not_break_a_tie_against_what_a_caller_was_told(is_lost):
-    def doubling(db, context: ApplyContext, item: str) -> int:
-        return add(db, item, 1 + (item == "jam"))
+async def lose_the_leader_after_it_has_answered(fleet):
+    """Only n2 has the outcome that the caller is told, and it does not know that. Returns that result."""
+    await fleet.transfer_leadership("n1")
+    await (node := fleet.nodes["n1"]).propose("tea")
+    await fleet.stocks()
+    fleet.machines["n3"]._annotated_apply = lambda db, context, item: add(db, item, 2)
+    verdicts = node._started.server.verdicts
+    verdicts.members.send = verdicts.decider._record = lambda *_: None  # The leader dies before these go out.
+    applied = await node.propose("jam")
+    await eventually_async(lambda: fleet.nodes["n3"]._started.server.staging.reached_index >= applied.index)
+    await fleet.stop("n1", hand_over=False)
+    return applied.result
 
+
+@simulated
+async def test_a_new_leader_does_not_break_a_tie_against_what_a_caller_was_told():
     async with Stores(corrected, corrected, corrected) as fleet:
-        node = await begin(fleet)
-        fleet.machines["n3"]._annotated_apply = doubling
-        verdicts = node._started.server.verdicts
-        verdicts.members.send = verdicts.decider._record = lambda *_: None  # The leader dies before these go out.
-        told = (await node.propose("jam")).result
-        await pass_time(0.2)
-        await fleet.stop("n1", hand_over=False)
+        told = await lose_the_leader_after_it_has_answered(fleet)
         await pass_time(30)
         assert not any(each.status.ready or fleet.copies for each in fleet.nodes.values())
-        if is_lost:
-            await fleet.ask(RemoveMember("n1"))
-            await pass_time(5)
-            assert "differs on n2 and on n3" in (await fleet.findings())["split"]
-        else:
-            await fleet.start("n1")
-            await fleet.copied("n3")
-            assert await fleet.stocks() == {"tea": 1, "jam": told}
+        await fleet.start("n1")
+        await fleet.copied("n3")
+        assert await fleet.stocks() == {"tea": 1, "jam": told}
+
+
+async def test_such_a_tie_ends_with_the_removal_of_the_lost_leader(tmp_path):
+    async def has(cause, text):
+        return text in (await fleet.findings()).get(cause, "")
+
+    async with Stores(corrected, corrected, corrected, folder=tmp_path) as fleet:
+        await lose_the_leader_after_it_has_answered(fleet)
+        await eventually_async(lambda: not any(each.status.ready for each in fleet.nodes.values()))
+        assert "start or remove absent voters" in await cli(fleet, "check", "health", "--strict", exits=8)
+        await cli(fleet, "member", "remove", "n1", "--yes")
+        await eventually_async(lambda: has("split", "differs on n2 and on n3"))
 
 
 @simulated
