@@ -91,8 +91,8 @@ class GetMachine(Query[MachineStatus]):
 class DismissFindings(Timed[MachineFindings]):
     """End the findings that the reply lists. A failed migration is tried again.
 
-    A split ends only if a majority has the same rows. Otherwise it is left out of the reply, and if nothing else is
-    there to dismiss, the call fails with `WRONG_STATE`.
+    A split ends only if a majority has the same rows, and matches what callers were told. Otherwise it is left out of
+    the reply, and if nothing else is there to dismiss, the call fails with `WRONG_STATE`.
     """
 
 

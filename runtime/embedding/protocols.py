@@ -111,7 +111,7 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
     _undoes = False
     """Whether a proposal that raises leaves the batch as it was."""
     _compares = False
-    """Whether the machine has ``_written`` and ``_scan``, as ``SqliteMachine`` does."""
+    """Whether the machine has ``_written``, ``_scan`` and ``_notice_edit``, as ``SqliteMachine`` does."""
     _library = ""
 
     @abstractmethod

@@ -113,7 +113,7 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
 @subcommand(
     examples=("fencepost machine dismiss", "fencepost machine dismiss -o json"),
     help="End the findings that 'machine status' shows. Abandoned proposals stay abandoned. A failed migration is "
-    "tried again. A split ends if a majority has the same rows, and the other nodes then take a copy. Otherwise it "
+    "tried again. A split ends if a majority has the same rows and matches what callers were told. Otherwise it "
     "stays, and the command says why. Results that a replay has changed stay changed.",
 )
 def dismiss(session: Session) -> None:
@@ -124,7 +124,7 @@ def dismiss(session: Session) -> None:
     if found.split:
         lines.append("the replicas are compared again; see:  fencepost machine status")
     elif lines and _ask(session, GetMachine()).findings.split:
-        lines.append(f"the split stays, because no majority is known to have the same rows; {AFTER_SPLIT}")
+        lines.append("the split stays; run this again to learn why")
     session.render.show_text("MachineDismissal", to_wire(found), lines or ["there is nothing to dismiss"])
 
 

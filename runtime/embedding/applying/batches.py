@@ -45,6 +45,8 @@ class Batch:
     """An abandoned entry that the machine's files have applied."""
     left_out: list[int] = field(default_factory=list)
     """The entries that the machine's files had passed without applying them, before this node was restarted."""
+    is_edited: bool = False
+    """Whether another program may have written to the machine's files since the previous batch."""
     digest: bytes | None = None
     failure: CannotApply | None = None
     """Why the next entry could not be applied."""

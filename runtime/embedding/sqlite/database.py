@@ -75,7 +75,9 @@ class Database:
             self.place_temporary_files()
             self._sums = PageSums(path, self._file, self._wal, page_bytes)
             self.inspector = Inspector(path, self._sums, on_connect, suspicions or Suspicions())
+            has_sums = self._sums.indexed_by is not None
             self.inspector.open(self.writer, self._checkpoint)
+            self._data_version = self._read_data_version() if has_sums else None
             stack.callback(self._last_checkpoint)
             self._opened = stack.pop_all()
 
@@ -121,6 +123,16 @@ class Database:
     def place_temporary_files(self) -> None:
         """Call this regularly, because the database can outgrow their directory."""
         TEMPORARY.claim(self.writer, self._path.parent, self.space.sizes()[0])
+
+    def notice_edit(self) -> bool:
+        """Whether another program may have written since the last call. Unusable checksums suggest that too."""
+        before, self._data_version = self._data_version, self._read_data_version()
+        return before != self._data_version
+
+    def _read_data_version(self) -> int:
+        """SQLite changes this number when another connection has committed or has emptied the WAL."""
+        [(version,)] = self.writer.own("PRAGMA data_version -- internal").fetchall()
+        return int(version)
 
     @contextmanager
     def view(self) -> Iterator[Connection]:

@@ -226,6 +226,10 @@ class SqliteMachine(DiskStateMachine[C, R]):
             self._database.inspector.scrub(begins=not table and not after)
             return self._database.scanner.scan(table, after)
 
+    def _notice_edit(self) -> bool:
+        with storage_errors("reading", self._path):
+            return self._database.notice_edit()
+
     def _verify(self, ends: Callable[[], bool]) -> None:
         with storage_errors("checking", self._path):
             self._database.inspector.verify(ends)

@@ -9,7 +9,7 @@ from ....base.logs import get_logger
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role, RoleChange
 from ....raft.node.apply.backlog import PIECE_ENTRIES
-from ....raft.node.apply.verdicts import Abandoned, Admitted, Settled, Verdict
+from ....raft.node.apply.verdicts import Abandoned, Admitted, Scanned, Settled, Verdict
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
 from ..applying.marks import Marks, agree, behind, is_known
@@ -56,6 +56,8 @@ class Checker(Part):
         """This node's marks behind that index, for its reports. Those that the log has recorded are dropped."""
         self._unsettled: deque[tuple[int, int]] = deque()
         """The staged entries, with their marks, that are not compared yet. Nothing from the first on is applied."""
+        self._edited_at = 0
+        """A scan that begins at this index or later sees the last edit of the file. It is 0 after such a scan."""
         self._left_out: set[int] = set()
         """See ``Batch.left_out``. The record that abandons such an entry may be read only after its replay."""
 
@@ -119,6 +121,8 @@ class Checker(Part):
 
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
+        if batch.is_edited:
+            self._edited_at = self._loop.raft.log.last_index + 1
         if not orders.rules and batch.results:
             self.skipped |= self._staging.applier.skipped_locally
         if orders.votes:
@@ -158,8 +162,10 @@ class Checker(Part):
             self._drop_marks(verdict.through)
         elif isinstance(verdict, Abandoned):
             self._abandoned(verdict.index)
-        else:
+        elif not isinstance(verdict, Scanned):
             self.repair.follow(at, verdict)
+        elif self._lookahead.record.scan is None and self._edited_at <= self._lookahead.record.pass_index:
+            self._edited_at = 0
 
     def _abandoned(self, index: int) -> None:
         staging = self._staging
@@ -258,6 +264,9 @@ class Checker(Part):
 
         def verified(_: None) -> None:
             self._verified, self._vote_at = index, 0
+            overruled = self._file.standing.overruled
+            if self._staging.host.damage is not None and overruled and overruled.entry == index:
+                self._file.store(overruled=None)  # The node was not right after all.
 
         if self._verifying != index:
             self._verifying = index
@@ -302,6 +311,7 @@ class Checker(Part):
             is_verified=not standing.differs_at and 0 < self._verified == self._first_vote(),
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             is_provisional=self.is_applied_alone(),
+            is_edited=self._edited_at > 0,
         )
 
     def is_applied_alone(self) -> bool:

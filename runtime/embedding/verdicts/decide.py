@@ -123,7 +123,9 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
     if tally.leader in unverified:  # Its state is about to win, so this may take any time. A damaged node has no vote.
         return None
     # A success prevails over failures, because only a node that has succeeded can give the others its state.
-    winners, *losers = sorted(camps, key=lambda camp: (len(camp), tally.leader in camp), reverse=True)
+    winners, *losers = sorted(
+        camps, key=lambda camp: (-len(camp), all(each.is_edited for each in camp.values()), tally.leader not in camp)
+    )
     verdict: Settle | Split = Settle(_outcomes(tally, _reference(index, winners), index, firm=False), False, ())
     configuration, answered = tally.configuration, {*failed}.union(*(_known(tally, index, camp) for camp in camps))
     outstanding = {*tally.awaited}.difference(voted)

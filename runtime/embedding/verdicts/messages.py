@@ -58,6 +58,9 @@ class Report(NamedTuple):
     """Whether the node's program reads its state. Such a follower is never made a spare one."""
     is_provisional: bool = False
     """Whether the node has applied entries without a verdict, in order to give a copy. Their results are withheld."""
+    is_edited: bool = False
+    """Whether another program may have written to the node's file since the last scan began. Checksums miss that, so
+    the leader begins another scan, and the node loses any tie meanwhile."""
 
 
 class Outcomes(NamedTuple):
@@ -88,7 +91,7 @@ def encoded(message: Report | Outcomes) -> MachineMessage:
     # The constants fill the fields that only release 0.7.0 uses. That release reads ``is_verified`` as a demand to
     # split the replicas, but only beside a ``differs_at``, and a node never reports both.
     votes = (*message[:5], not message.is_provisional, True, message.able, message.build, "", message.copied_at)
-    return MachineMessage(True, (*votes, *message.failure, *message[9:13], False, False))
+    return MachineMessage(True, (*votes, *message.failure, *message[9:13], False, message.is_edited))
 
 
 def report_in(fields: tuple[Any, ...]) -> Report:
@@ -96,4 +99,4 @@ def report_in(fields: tuple[Any, ...]) -> Report:
     if not votes:
         marks = {index: mark for index, mark in marks.items() if index <= applied}
     first = after, applied, staged, marks, read_index, able, build, copied_at
-    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final))
+    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final, fields[20]))

@@ -150,7 +150,9 @@ class MachineCalls:
         indexes = [each.index for each in (*found.abandoned, found.failed_migration) if each]
         indexes += [each.entry for each in found.changed_results.values()]
         indexes += [each.entry for each in found.overruled.values()]
-        hashes, again = latest_hashes(self._facts(), split_index), []
+        # A state that contradicts what callers were told may prevail only by an operator's choice.
+        facts = {node: each for node, each in self._facts().items() if not (each.drift and each.drift.count)}
+        hashes, again = latest_hashes(facts, split_index), []
         sides = ([node for node in hashes if hashes[node] == each] for each in hashes.values())
         has_majority = any(is_majority(self.loop.raft.configuration, side) for side in sides)
         if found.split and (has_majority or not self._is_scanned(verdicts)):
@@ -158,7 +160,7 @@ class MachineCalls:
         elif found.split and not indexes:
             why = "; ".join(self._differences(verdicts))
             raise WrongState(
-                f"no majority is known to have the same rows: {why}",
+                f"no majority is known to have the same rows and all that was acknowledged: {why}",
                 next_step=f"wait for a scan that is under way; or {AFTER_SPLIT}",
             )
         elif found.split:  # Dismissing a later finding ends the split too, so it is recorded again.

@@ -8,6 +8,7 @@ from ....raft.node.loop import RaftLoop
 from .decide import is_majority
 from .members import Members
 from .messages import END_PAUSE, Report
+from .repair import REST_FACTOR
 
 HOLD_TIMEOUTS = 10
 """For how many election timeouts at most the leader admits no proposals while those voters take their copies."""
@@ -23,27 +24,30 @@ class Rejoining:
 
     def __init__(self, loop: RaftLoop, members: Members) -> None:
         self._loop, self._members = loop, members
-        self._was_due = False
         self._out: list[str] = []
-        """The voters for which proposals are held back, until ``_ends_at``."""
-        self._ends_at = 0
+        """The voters for which proposals are held back now."""
+        self._began_at = self._next_at = 0
+        """When the last hold began, and when the next one may begin."""
+        self._rest_factor = REST_FACTOR
+        """The time between two holds, as a multiple of the first one's length. It doubles with each hold."""
 
     @property
     def holds(self) -> bool:
-        return bool(self._out) and self._loop.now() < self._ends_at
+        return bool(self._out)
 
     def look(self, reports: Mapping[str, Report], last_proposal: int) -> None:
         """The leader calls this regularly. ``last_proposal`` is the last proposal that it has staged."""
-        raft, voters = self._loop.raft, self._members.voters()
+        raft, voters, now = self._loop.raft, self._members.voters(), self._loop.now()
         unable = {node: each for node, each in reports.items() if node in voters and not each.able}
         out = [node for node, each in unable.items() if each.differs_at or each.failure.error]
         is_due = any(map(raft.waits_for_copy, out)) and not is_majority(raft.configuration, {*voters}.difference(out))
-        if is_due and not self._was_due and not self.holds and raft.node_id not in unable:
-            self._out, self._ends_at = out, self._loop.now() + HOLD_TIMEOUTS * raft.options.election_timeout
-        self._was_due = is_due
-        if self.holds:
-            # A copy from before the last admitted proposals may differ again. The next one is then the last.
+        if is_due and not self._out and now >= self._next_at and raft.node_id not in unable:
+            self._out, self._began_at = out, now
+        back = {node for node, each in reports.items() if each.able and each.staged >= last_proposal}
+        if not self._out:
+            return
+        if back.issuperset(self._out) or now >= self._began_at + HOLD_TIMEOUTS * raft.options.election_timeout:
+            self._out, self._next_at = [], now + self._rest_factor * (now - self._began_at)
+            self._rest_factor *= 2
+        else:  # A copy from before the last admitted proposals may differ again. The next one is then the last.
             self._members.send(out, END_PAUSE)
-            back = [node for node, each in reports.items() if each.able and each.staged >= last_proposal]
-            if {*back}.issuperset(self._out):
-                self._out = []

@@ -47,7 +47,7 @@ class Scans(Part):
         record, reports = self._lookahead.record, self._decider.reports()
         present = {node: (self._members.boot_of(node), each.copied_at) for node, each in reports.items() if each.able}
         is_due = self._loop.cluster_time_ns() >= record.pass_ns + SCAN_EVERY_NS
-        is_due |= record.pass_index < record.split_index
+        is_due |= record.pass_index < record.split_index or any(reports[node].is_edited for node in present)
         if is_due or not present.items() <= self._compared.items():
             self._compared = present
             self._recorder.append(Scan(), urgent=False)

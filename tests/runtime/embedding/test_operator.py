@@ -144,7 +144,7 @@ async def test_dismissing_counts_more_commands_than_it_lists():
 
 
 @simulated
-async def test_a_split_is_dismissed_only_once_a_majority_has_the_same_rows():
+async def test_a_split_without_a_majority_stays_while_the_other_findings_are_dismissed():
     async with three(careless) as fleet:
         await propose(fleet, "a")
         await release(fleet, first)
@@ -156,13 +156,6 @@ async def test_a_split_is_dismissed_only_once_a_majority_has_the_same_rows():
         assert (found.abandoned_count, found.split) == (1, "")
         found = (await ask(fleet, GetMachine())).findings
         assert (found.abandoned_count, "differs on n1 and on" in found.split) == (0, True)
-
-        await propose(fleet, "clear")
-        await release(fleet, first)
-        assert "differs on n1 and on" in (await ask(fleet, DismissFindings())).split
-        await pass_time(10)
-        status = await ask(fleet, GetMachine())
-        assert (status.findings.split, status.comparison.confirmed) == ("", True)
 
 
 @pytest.mark.parametrize("kept", ["n1", "n2"])

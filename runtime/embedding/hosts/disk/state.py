@@ -241,6 +241,7 @@ class DiskState(Generic[C, R]):
         run_batch(self.applier, job, batch, self._apply, partial(self._scan, batch), 1)
         if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
+        batch.is_edited = self._compares and self._comparing._notice_edit()
         self._commit(job.snapshot_index, batch)
         if reaches_point(job, batch):
             is_partial = self.stored != self.position

@@ -339,3 +339,41 @@ def test_a_function_that_is_not_deterministic_costs_one_command(tmp_path):
             machine.apply(CONTEXT, "DELETE FROM t WHERE k = 1")
         commit(machine, "INSERT INTO t VALUES (3)")
         assert column(machine)[-2:] == [2, 3]
+
+
+def test_the_work_of_the_node_itself_does_not_count_as_an_edit(path):
+    with reopened(path) as machine:
+        for work in (
+            lambda: commit(machine, "DELETE FROM t"),
+            lambda: copy_of(machine),
+            lambda: machine._tidy(erases=True),
+            lambda: machine._database.empty_wal(),
+            lambda: machine._rewrite(next(INDEXES), lambda: False, ExitStack),
+            lambda: machine.restore([copy_of(machine)], next(INDEXES), b"copy"),
+        ):
+            work()
+            assert not machine._notice_edit()
+        with closing(sqlite3.connect(path)) as db:
+            db.execute("SELECT * FROM t").fetchall()
+        commit(machine, FILL)
+        assert not machine._notice_edit()
+
+
+def test_a_write_of_another_program_counts_as_an_edit_once(path):
+    with reopened(path) as machine:
+        with closing(sqlite3.connect(path)) as db, db:
+            db.execute("DELETE FROM t")
+        machine.apply(CONTEXT, FILL)
+        assert [machine._notice_edit(), machine._notice_edit()] == [True, False]
+
+
+@pytest.mark.parametrize("are_deleted", [False, True])
+def test_deleted_or_outdated_checksums_count_as_an_edit(path, are_deleted):
+    outdated = files.sums_of(path).read_bytes()
+    with reopened(path) as machine:
+        commit(machine, "DELETE FROM t")
+    files.sums_of(path).write_bytes(outdated)
+    if are_deleted:
+        files.sums_of(path).unlink()
+    with reopened(path) as machine:
+        assert [machine._notice_edit(), machine._notice_edit()] == [True, False]

@@ -265,3 +265,20 @@ async def test_the_checksums_name_the_node_whose_bit_has_flipped(monkeypatch, ca
         await pass_time(2)
         assert ((await fleet.stocks())[TARGET], await fleet.findings()) == (ITEMS[TARGET] + 1, {})
         assert "does not have its checksum" in caplog.text
+
+
+@pytest.mark.usefixtures("without_scans")
+@simulated
+async def test_a_damaged_node_that_loses_to_a_copy_does_not_claim_to_have_been_right():
+    async with Stores(apply, apply, apply) as fleet:
+        await filled(fleet)
+        await fleet.transfer_leadership("n1")
+        fleet.alter("n3", "UPDATE stock SET count = 0")
+        await fleet.nodes["n1"].propose(next(iter(ITEMS)))
+        await fleet.copied("n3")
+        path = fleet.folder / "n2.state"
+        flip(path, contents(path).index(TARGET.encode() + ITEMS[TARGET].to_bytes(2)) + len(TARGET), bit=6)
+        await fleet.nodes["n1"].propose(TARGET)
+        await fleet.copied("n2")
+        await pass_time(7)
+        assert await fleet.findings() == {}

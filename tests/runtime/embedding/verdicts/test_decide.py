@@ -62,6 +62,8 @@ def words(decision):
         ((has(X), has(Y), BLANK), "wait, or else record x weakly"),
         ((has(Y), has(X), DOWN), "wait, or else record y weakly"),
         ((has(Y), has(X), WITHOUT_STATE), "record y weakly"),
+        ((has(Y, is_edited=True), has(X), WITHOUT_STATE), "record x weakly"),
+        ((has(Y, is_edited=True), has(X, is_edited=True), WITHOUT_STATE), "record y weakly"),
         ((has(Y), has(X), has(0)), "record y weakly"),
         ((has(Y), has(X), has(X), WITHOUT_STATE, WITHOUT_STATE), "record x weakly"),
         ((has(X), has(Y)), "split"),

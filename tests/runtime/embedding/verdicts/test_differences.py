@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count, pairwise, repeat
 
 import msgspec
@@ -12,6 +13,7 @@ import pytest
 from fencepost import ApplyContext, NoLeader, ProposalRejected, ResultLost
 from fencepost.api.machine import DismissFindings, GetMachine
 from fencepost.api.proposals.envelope import Retention
+from fencepost.raft.node.apply.verdicts import Keep
 from fencepost.runtime.embedding.verdicts import scans
 
 from ....waiting import eventually_async
@@ -82,6 +84,7 @@ async def test_a_sound_node_that_loses_to_an_edit_names_the_entry_until_that_is_
         await pass_time(3)
         monkeypatch.setattr(scans.Scans, "_begin_if_due", lambda self: None)
         await lose_files(fleet, "n3")
+        fleet.machines["n1"]._notice_edit = lambda: False  # Damage in memory leaves no trace either.
         fleet.alter("n1", ALTER)
         if winner == "copy":
             await fleet.start("n3")
@@ -98,6 +101,23 @@ async def test_a_sound_node_that_loses_to_an_edit_names_the_entry_until_that_is_
         await fleet.restart("n2")
         await pass_time(7)
         assert await fleet.findings() == {}
+
+
+@simulated
+async def test_a_leader_that_notices_an_edit_has_it_scanned_and_loses_the_tie():
+    async with Stores(corrected, corrected, corrected) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("tea")
+        await pass_time(3)
+        await fleet.stop("n3")
+        fleet.alter("n1", "DELETE FROM idle")
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.copied("n1")
+        assert await fleet.nodes["n1"].read(lambda db: db.execute("SELECT * FROM idle").fetchall()) == [("kept",)]
+        await pass_time(5)
+        scanned = (await fleet.ask(GetMachine())).comparison
+        await pass_time(5)
+        assert (await fleet.ask(GetMachine())).comparison == scanned
 
 
 @simulated
@@ -174,6 +194,21 @@ async def test_a_canary_stays_out_ever_longer_and_two_nodes_with_its_release_tak
             assert [node.status.stalled != "" for _, node in sorted(fleet.nodes.items())][1:] == [False, False]
             assert told[-1] > 1000
             assert "split" not in await fleet.findings()
+
+
+@simulated
+async def test_two_nodes_whose_copies_take_long_hardly_hold_the_leader_up():
+    async with Stores(*[storing(count(1).__next__)] * 3) as fleet:
+        await fleet.transfer_leadership("n1")
+        for name, seconds in (("n2", 2), ("n3", 3)):
+            host = fleet.nodes[name]._started.server.staging.host
+            later = partial(asyncio.get_running_loop().call_later, seconds + 2)
+            host.install = lambda *a, install=host.install, later=later, **k: later(partial(install, *a, **k))
+        await fleet.record(Keep("n1"))
+        async with under_load(fleet, "n1") as told:
+            await pass_time(60)
+        assert len(told) > 400  # Without any hold, the callers get 600 results.
+        assert max(fleet.copies.values()) <= 6
 
 
 @simulated

@@ -7,11 +7,12 @@ from itertools import count
 
 import pytest
 
-from fencepost import ApplyContext, SqliteMachine
-from fencepost.raft.node.apply.verdicts import Keep
+from fencepost import ApplyContext, SqliteMachine, WrongState
+from fencepost.api.machine import DismissFindings, GetMachine
+from fencepost.raft.node.apply.verdicts import Keep, Split
 
 from ..disk.support import pass_time, simulated
-from .support import SCHEMA, Stores, add, stock
+from .support import SCHEMA, Stores, add, corrected, stock
 
 pytestmark = pytest.mark.slow
 
@@ -75,3 +76,32 @@ async def test_a_node_that_was_down_takes_the_chosen_state_from_a_snapshot(store
         await node.snapshot()
         await fleet.start("n3")
         assert await fleet.nodes["n3"].read(stock) == await node.read(stock)
+
+
+@pytest.mark.parametrize("leader", ["n1", "n3"])
+@simulated
+async def test_after_a_rollback_a_split_is_dismissed_unless_callers_were_told_the_results_of_the_canary(leader):
+    async with Stores(corrected, corrected, corrected) as fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.record(Split("release 0.7.0 has split the replicas for one node"))
+        await fleet.deploy(fleet.release(gambling), "n3")
+        await fleet.transfer_leadership(leader)
+        await fleet.nodes[leader].propose("jam")
+        await fleet.deploy(fleet.release(corrected), "n3")
+        if leader == "n3":
+            with pytest.raises(WrongState, match=r"stock differs on n1, n2 and on n3.*n3 matches every proposal"):
+                await fleet.ask(DismissFindings())
+        else:
+            assert (await fleet.ask(DismissFindings())).split
+            await pass_time(10)
+            assert (await fleet.stocks(), await fleet.findings()) == ({"tea": 1, "jam": 1}, {})
+            assert (await fleet.ask(GetMachine())).comparison.confirmed
+
+
+@simulated
+async def test_a_split_that_no_scan_can_look_at_is_dismissed():
+    async with Stores(corrected) as fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.record(Split("no voter has a state that matches the log"))
+        assert (await fleet.ask(DismissFindings())).split
+        assert not (await fleet.ask(GetMachine())).findings.split
