@@ -177,12 +177,14 @@ class Drift(Struct, frozen=True):
     """How a node's outcomes compare with those that callers were told while the replicas were split.
 
     Among the entries from ``since`` up to ``through``, at least ``count`` had another outcome, from ``first`` on.
+    For ``unknown`` others, the log does not say what the caller was told.
     """
 
     since: int = 0
     through: int = 0
     count: int = 0
     first: int = 0
+    unknown: int = 0
 
 
 class Tables(Struct, frozen=True):

@@ -33,7 +33,7 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
         message = f"the migration to version {failed.version} failed, and changed nothing: {why}"
         yield found("migration-failed", message, AFTER_FAILED_MIGRATION)
     if record.split:
-        message = f"the replicas differ, and are no longer compared: {record.split}"
+        message = f"the replicas differ, and each goes on with its own state: {record.split}"
         yield found("split", message, AFTER_SPLIT)
 
 

@@ -12,7 +12,7 @@ from ....raft.node.apply.backlog import PIECE_ENTRIES
 from ....raft.node.apply.verdicts import Abandoned, Admitted, Scanned, Settled, Verdict
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch
-from ..applying.marks import Marks, agree, behind, is_known
+from ..applying.marks import ENQUEUES, Marks, agree, behind, is_known
 from .decide import subject_of
 from .known import KnownOutcomes, unpacked
 from .messages import Failure, Outcomes, Report
@@ -21,6 +21,8 @@ from .repair import Repair
 from .standing import doubt_of
 
 _LOG = get_logger("fencepost.embedding")
+
+LED_TERMS_KEPT = 20
 
 
 class Checker(Part):
@@ -213,7 +215,8 @@ class Checker(Part):
                 if own != (theirs := marks.get(index, 0)):
                     if not self._agrees(index, own, known):
                         return self._differs(index, known)
-                    if not is_known(theirs):
+                    # An announcement can overtake the record of the split.
+                    if not is_known(theirs) and (theirs > ENQUEUES or self._lookahead.record.split):
                         self.repair.drift.compare(index, own, theirs, self._lookahead.scans.get(index))
                 unsettled.popleft()
             if known.through > staging.reached_index:
@@ -246,7 +249,7 @@ class Checker(Part):
         self.repair.give_way(index, difference)
 
     def outvoted(self, index: int, difference: str) -> None:
-        """A majority has another digest. Each copy makes a scan begin, so a confirmed scan has confirmed them all."""
+        """A majority has another digest. It may rest on a copy unless the latest scan has confirmed all copies."""
         record = self._lookahead.record
         self._has_lost(index, difference, is_firm=record.compared_index == record.pass_index)
         self.repair.give_way(index, difference)
@@ -294,6 +297,7 @@ class Checker(Part):
         admitted, _ = self._lookahead.program_at(staged + 1)
         if staged < staging.reached_index or not (self._unsettled or (admitted and admitted.votes)):
             marks = {index: mark for index, mark in marks.items() if index <= applier.last_applied}
+        is_verified = not standing.differs_at and 0 < self._verified == self._first_vote()
         return Report(
             after=after,
             applied=applier.last_applied,
@@ -308,7 +312,8 @@ class Checker(Part):
             else Failure(),
             differs_at=0 if is_damaged else standing.differs_at,
             difference="" if is_damaged else standing.difference,
-            is_verified=not standing.differs_at and 0 < self._verified == self._first_vote(),
+            is_verified=is_verified,
+            has_led=is_verified and self._loop.raft.log.term_at(self._verified) in standing.led_terms,
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             is_provisional=self.is_applied_alone(),
             is_edited=self._edited_at > 0,
@@ -341,6 +346,8 @@ class Checker(Part):
     def role_changed(self, change: RoleChange) -> None:
         self._told = self._vote_at = 0
         self._known.drop_early()
+        if self._program.compares and self._loop.raft.role is Role.LEADER:
+            self._file.store(led_terms=(*self._file.standing.led_terms[-LED_TERMS_KEPT:], self._loop.raft.current_term))
         self._loop.lazy.is_spare = False
 
     def restored(self, snapshot: Snapshot) -> None:
@@ -358,7 +365,7 @@ class Checker(Part):
     def before_turn_ends(self, now: int) -> None:
         if now >= self._look_at:
             # Nobody tells a node of a tie. But verdicts usually come at once, so a vote that waits may be disputed.
-            self._look_at = now + self._loop.raft.options.election_timeout // 2
+            self._look_at = now + self._loop.raft.options.election_timeout // 5
             awaited, self._awaited = self._awaited, self._first_vote()
             if 0 < awaited == self._awaited:
                 self._verify(awaited)

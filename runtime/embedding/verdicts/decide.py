@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ....raft.core.configuration import Configuration
 from ....raft.core.quorum import VoteResult, quorum_value, vote_result
 from ....raft.node.apply.verdicts import Abandoned, Scan, Split
-from ..applying.marks import agree, as_told, has_result, is_known, without_result
+from ..applying.marks import ENQUEUES, agree, as_told, has_result, is_known, without_result
 from .messages import Outcomes, Report
 
 Camp = dict[str, Report]
@@ -94,8 +94,8 @@ def decide(tally: Tally) -> Decision:
     for camp in camps:
         if is_majority(tally.configuration, counted := _known(tally, index, camp) or camp):
             settle = _by_majority(tally, index, counted)
-            # While the replicas are split, callers get the leader's results, so the record must have its marks.
-            if not tally.compares and tally.leader in {*tally.awaited}.difference(voted, tally.slow):
+            # Callers get the leader's results, so its vote is worth waiting for.
+            if tally.leader not in voted and tally.leader in tally.awaited and tally.leader not in tally.slow:
                 return Wait(index, [tally.leader], settle)
             return settle
     if len(camps) + bool(failed) > 1:
@@ -113,8 +113,10 @@ def _by_majority(tally: Tally, index: int, camp: Camp) -> Settle:
     needed = sorted(camp, key=lambda node: (node != tally.leader, not camp[node].is_watched, -reached[node]))
     while is_majority(tally.configuration, needed[:-1]):
         needed.pop()
-    # During a release, a voter may be restarted with another program, and so change a vote that its files lack.
-    return Settle(_outcomes(tally, next(iter(camp.values())), through, firm=is_firm), tally.same_build, needed)
+    # Before the record, a leader shows only its own outcomes of its own entries, which ``_on_tie`` relies on. During a
+    # release it shows none, because a voter may be restarted with another program, and so change its vote.
+    at_once = tally.same_build and tally.leader in camp and index > tally.term_start
+    return Settle(_outcomes(tally, next(iter(camp.values())), through, firm=is_firm), at_once, needed)
 
 
 def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Camp) -> Decision:
@@ -122,19 +124,24 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
     unverified = [node for node, each in voted.items() if not each.is_verified]
     if tally.leader in unverified:  # Its state is about to win, so this may take any time. A damaged node has no vote.
         return None
+    configuration, outstanding = tally.configuration, {*tally.awaited}.difference(voted)
+    silent, answered = outstanding.union(tally.absent), {*failed}.union(*(_known(tally, index, camp) for camp in camps))
+    shown = []
+    if index < tally.term_start and index not in tally.scans:
+        # The entry's own leader may have shown its outcome to a caller, on the strength of the voters that are silent.
+        own = [camp for camp in camps if any(each.is_verified and each.has_led for each in camp.values())]
+        shown = [camp for camp in own or camps if is_majority(configuration, silent.union(camp))]
+    if len(shown) > 1:
+        return None
     # A success prevails over failures, because only a node that has succeeded can give the others its state.
-    winners, *losers = sorted(
-        camps, key=lambda camp: (-len(camp), all(each.is_edited for each in camp.values()), tally.leader not in camp)
+    winners = min(
+        shown or camps,
+        key=lambda camp: (-len(camp), all(each.is_edited for each in camp.values()), tally.leader not in camp),
     )
     verdict: Settle | Split = Settle(_outcomes(tally, _reference(index, winners), index, firm=False), False, ())
-    configuration, answered = tally.configuration, {*failed}.union(*(_known(tally, index, camp) for camp in camps))
-    outstanding = {*tally.awaited}.difference(voted)
-    silent, is_inherited = outstanding.union(tally.absent), index < tally.term_start and index not in tally.scans
-    if losers and tally.same_build and answered.issuperset({*configuration.voters, *configuration.outgoing}):
+    if len(camps) > 1 and tally.same_build and answered.issuperset({*configuration.voters, *configuration.outgoing}):
         sides = " and on ".join(sorted(", ".join(sorted(side)) for side in (*camps, failed) if side))
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
-    elif is_inherited and any(is_majority(configuration, silent.union(camp)) for camp in losers):
-        return None  # The silent voters may have made a majority with the losers, and a caller may have that result.
     # An absent voter is awaited only for the first tie, so that a program that always differs keeps running.
     missing = outstanding | silent.difference(tally.slow)
     return Wait(index, missing, verdict, is_tie=True) if missing or unverified else verdict
@@ -223,8 +230,9 @@ def _agreement(tally: Tally, index: int, reports: Camp) -> dict[str, int]:
 
 def _outcomes(tally: Tally, report: Report, through: int, *, firm: bool) -> Outcomes:
     marks = {index: mark for index, mark in report.marks.items() if tally.decided < index <= through}
-    if not tally.compares:
-        marks = {index: as_told(mark) for index, mark in marks.items()}
+    if not tally.compares:  # Only this leader's marks of its own entries say what the callers are told.
+        told_from = tally.term_start if report is tally.reports.get(tally.leader) else through + 1
+        marks = {index: as_told(mark) if index >= told_from else mark & ENQUEUES for index, mark in marks.items()}
     elif not tally.same_build:
         marks = {index: without_result(mark) for index, mark in marks.items()}
     return Outcomes(tally.decided, max(tally.decided, report.after), through, marks, report.build, firm, 0)

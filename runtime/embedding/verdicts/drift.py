@@ -28,11 +28,13 @@ class DriftWatch:
             self._running.hashes[scan.table] = crc32(own.to_bytes(8), self._running.hashes.get(scan.table, 0))
         elif scan:
             self._running = None
-        elif is_known(own) and told > ENQUEUES and index > drift.through:  # A restarted node meets some entries again.
-            is_other = as_told(own) != told
-            self.drift = Drift(drift.since or index, index, drift.count + is_other, drift.first or index * is_other)
+        elif index > drift.through:  # A restarted node meets some entries again.
+            is_unknown = told <= ENQUEUES or not is_known(own)
+            is_other = not is_unknown and as_told(own) != told
+            counts = drift.count + is_other, drift.first or index * is_other, drift.unknown + is_unknown
+            self.drift = Drift(drift.since or index, index, *counts)
             # Storing takes a sync. So it is done only when the count has doubled, and a crash leaves a lower bound.
-            if not drift.since or self.drift.count.bit_length() > drift.count.bit_length():
+            if not drift.since or (is_other and counts[0].bit_count() == 1) or (is_unknown and not drift.unknown):
                 self._file.store(drift=self.drift)
 
     def tables(self, applied: MachineRecord) -> Tables | None:
@@ -70,6 +72,7 @@ def described(node: str, drift: Drift | None) -> str:
     if drift is None or not drift.since:
         return f"it is not known which acknowledged proposals the state of {node} matches"
     if not drift.count:
-        return f"the state of {node} matches every proposal that was acknowledged since entry {drift.since}"
+        but = f", except perhaps {drift.unknown:,} or more that could not be compared" if drift.unknown else ""
+        return f"the state of {node} matches every proposal that was acknowledged since entry {drift.since}{but}"
     what = "1 acknowledged proposal" if drift.count == 1 else f"{drift.count:,} acknowledged proposals"
     return f"the state of {node} has other rows for at least {what}, from entry {drift.first} on"

@@ -58,6 +58,8 @@ class Report(NamedTuple):
     """Whether the node's program reads its state. Such a follower is never made a spare one."""
     is_provisional: bool = False
     """Whether the node has applied entries without a verdict, in order to give a copy. Their results are withheld."""
+    has_led: bool = False
+    """Whether the node has verified its checksums, and led when the entry of its first vote was appended."""
     is_edited: bool = False
     """Whether another program may have written to the node's file since the last scan began. Checksums miss that, so
     the leader begins another scan, and the node loses any tie meanwhile."""
@@ -89,9 +91,10 @@ def encoded(message: Report | Outcomes) -> MachineMessage:
     if isinstance(message, Outcomes):
         return MachineMessage(False, message)
     # The constants fill the fields that only release 0.7.0 uses. That release reads ``is_verified`` as a demand to
-    # split the replicas, but only beside a ``differs_at``, and a node never reports both.
+    # split the replicas, but only beside a ``differs_at``, and a node never reports both. It reads ``has_led`` as the
+    # vote of another build, which does no harm.
     votes = (*message[:5], not message.is_provisional, True, message.able, message.build, "", message.copied_at)
-    return MachineMessage(True, (*votes, *message.failure, *message[9:13], False, message.is_edited))
+    return MachineMessage(True, (*votes, *message.failure, *message[9:13], *message[14:]))
 
 
 def report_in(fields: tuple[Any, ...]) -> Report:
@@ -99,4 +102,4 @@ def report_in(fields: tuple[Any, ...]) -> Report:
     if not votes:
         marks = {index: mark for index, mark in marks.items() if index <= applied}
     first = after, applied, staged, marks, read_index, able, build, copied_at
-    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final, fields[20]))
+    return Report._make((*first, Failure(*fields[11:15]), *fields[15:19], not is_final, *fields[19:]))

@@ -29,6 +29,8 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     overruled_at: int = 0
     """How far the log had been read then. A dismissal before this index was about something else."""
     drift: Drift = Drift()
+    led_terms: tuple[int, ...] = ()
+    """The last few terms in which this node was the leader."""
     premature_skips: tuple[int, ...] = ()
     """The ``skip_entries`` that were given before this incarnation had such an entry."""
 

@@ -57,7 +57,8 @@ def words(decision):
         ((has(X),), "tell x"),
         ((has(X, Y, X), has(X, Y), BLANK), "tell xy"),
         ((has(X, Y), has(X, X), BLANK), "tell x"),
-        ((has(X), has(Y), has(Y)), "tell y"),
+        ((has(X), has(Y), has(Y)), "record y"),
+        ((BLANK, has(Y), has(Y)), "wait, or else record y"),
         ((has(X), BLANK, DOWN), "wait, or else record x weakly"),
         ((has(X), has(Y), BLANK), "wait, or else record x weakly"),
         ((has(Y), has(X), DOWN), "wait, or else record y weakly"),
@@ -82,7 +83,7 @@ def words(decision):
         ((has(X), has(X), SKIPS, WITHOUT_STATE, DOWN), "record x weakly"),
         ((has(X), has(X), SKIPS, STOPPED, DOWN), "wait, or else record x weakly"),
         ((FAILED, SKIPS, WITHOUT_STATE, DOWN, DOWN), "abandon"),
-        ((SKIPPED_EARLIER, has(X), has(X)), "tell x"),
+        ((SKIPPED_EARLIER, has(X), has(X)), "record x"),
         ((SKIPPED_EARLIER, SKIPPED_EARLIER, has(X)), "abandon"),
         ((FAILED, WITHOUT_STATE, WITHOUT_STATE), "abandon"),
         ((has(X, Y), STOPPED, STOPPED), "record xy weakly"),
@@ -114,6 +115,8 @@ def test_an_absent_voter_is_awaited_for_one_tie_and_a_connected_one_for_each():
 def test_no_tie_is_decided_against_a_result_that_an_earlier_leader_may_have_shown():
     assert verdict(has(X), has(Y), DOWN, term_start=12, slow="c") is None
     assert verdict(has(X), has(Y), BLANK, term_start=12) is None
+    assert verdict(has(X), has(Y, has_led=True), DOWN, term_start=12, slow="c") == "record y weakly"
+    assert verdict(has(X), has(X), DOWN, term_start=12) == "record x"
     assert verdict(has(X), has(X), has(Y), WITHOUT_STATE, DOWN, term_start=12) == "wait, or else record x weakly"
     assert verdict(has(X), has(Y), DOWN, term_start=12, slow="c", scans={11: Scan()}) == "record x weakly"
 
@@ -143,7 +146,8 @@ def test_split_replicas_vote_only_on_whether_an_entry_fails():
 
 def test_split_replicas_record_the_outcomes_of_the_leader():
     assert decision_of(has(Y), has(X, X), has(X, X), compares=False).outcomes.marks == {11: as_told(Y)}
-    assert verdict(BLANK, has(X), has(X), compares=False) == "wait, or else tell ?"
+    assert decision_of(has(Y), has(X), DOWN, compares=False, term_start=12).outcomes.marks == {11: 0}
+    assert verdict(BLANK, has(X), has(X), compares=False) == "wait, or else record ?"
 
 
 @pytest.mark.parametrize(

@@ -177,6 +177,20 @@ async def test_a_program_that_stores_chance_keeps_running_and_is_split_once_ever
         assert bool(fleet.copies) == bool(down)
 
 
+@pytest.mark.parametrize("hand_over", [True, False])
+@simulated
+async def test_such_a_program_goes_on_if_its_leader_restarts_during_a_tie_while_a_voter_is_down(hand_over):
+    async with Stores(*[storing(count(1).__next__)] * 3) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.stop("n3")
+        proposing = asyncio.ensure_future(fleet.nodes["n2"].propose("tea", id="a"))
+        await pass_time(1)
+        own = await fleet.nodes["n1"].read(stock, consistency="stale")
+        await fleet.stop("n1", hand_over=hand_over)
+        await fleet.start("n1")
+        assert {"tea": (await proposing).result} == own
+
+
 @simulated
 async def test_a_canary_stays_out_ever_longer_and_two_nodes_with_its_release_take_over():
     old, new = storing(repeat(1).__next__), storing(repeat(1000).__next__)

@@ -138,6 +138,7 @@ async def test_such_a_tie_ends_with_the_removal_of_the_lost_leader(tmp_path):
         assert "start or remove absent voters" in await cli(fleet, "check", "health", "--strict", exits=8)
         await cli(fleet, "member", "remove", "n1", "--yes")
         await eventually_async(lambda: has("split", "differs on n2 and on n3"))
+        assert "could not be compared" in await cli(fleet, "machine", "keep", "n3", "--dry-run")
 
 
 @simulated
