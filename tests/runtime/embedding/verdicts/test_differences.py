@@ -93,13 +93,13 @@ async def test_a_sound_node_that_loses_to_an_edit_names_the_entry_until_that_is_
         await fleet.start()
         await fleet.copied("n2")
         await fleet.restart("n2")
-        await pass_time(7)
+        await pass_time(3)
         assert (applied.result, await fleet.stocks(), list(await fleet.findings())) == (5, {"tea": 5}, ["overruled"])
         assert f"entry {applied.index} is not the cluster's" in (await fleet.findings())["overruled"]
         assert (await fleet.ask(GetMachine())).findings.overruled["n2"].entry == applied.index
         await fleet.ask(DismissFindings())
         await fleet.restart("n2")
-        await pass_time(7)
+        await pass_time(3)
         assert await fleet.findings() == {}
 
 

@@ -78,5 +78,5 @@ async def test_a_node_that_has_disputed_a_verdict_under_0_7_0_takes_a_copy_and_s
         write_state(directory.disk, directory.path / MACHINE_STANDING, MACHINE_STANDING, body)
         await fleet.start("n3")
         await fleet.copied("n3")
-        await pass_time(7)
+        await pass_time(3)
         assert (await fleet.findings())["overruled"].endswith("may have been right: rows")
