@@ -121,7 +121,8 @@ def _by_majority(tally: Tally, index: int, camp: Camp) -> Settle:
 
 def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Camp) -> Decision:
     """The voters that have answered disagree, and no side has a majority."""
-    unverified = [node for node, each in voted.items() if not each.is_verified]
+    # A voter that has not applied the earlier entries may have lost the last tie, and must then not win this one.
+    unverified = [node for node, each in voted.items() if not each.is_verified or each.applied < tally.decided]
     if tally.leader in unverified:  # Its state is about to win, so this may take any time. A damaged node has no vote.
         return None
     configuration, outstanding = tally.configuration, {*tally.awaited}.difference(voted)

@@ -43,9 +43,9 @@ class Rejoining:
         is_due = any(map(raft.waits_for_copy, out)) and not is_majority(raft.configuration, {*voters}.difference(out))
         if is_due and not self._out and now >= self._next_at and raft.node_id not in unable:
             self._out, self._began_at = out, now
-        back = {node for node, each in reports.items() if each.able and each.staged >= last_proposal}
         if not self._out:
             return
+        back = {node for node, each in reports.items() if each.able and each.staged >= last_proposal}
         if back.issuperset(self._out) or now >= self._began_at + HOLD_TIMEOUTS * raft.options.election_timeout:
             self._out, self._next_at = [], now + self._rest_factor * (now - self._began_at)
             self._rest_factor *= 2

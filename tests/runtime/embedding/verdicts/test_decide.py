@@ -104,6 +104,7 @@ def test_a_copy_is_confirmed_by_a_scan_that_began_after_it():
 
 def test_no_tie_is_decided_before_the_checksums_are_verified():
     assert verdict(has(X, is_verified=False), has(Y), WITHOUT_STATE) is None
+    assert verdict(has(X, applied=9), has(Y), WITHOUT_STATE) is None  # It may have lost entry 10.
     assert verdict(has(X), has(Y, is_verified=False)) == "wait, or else split"
 
 

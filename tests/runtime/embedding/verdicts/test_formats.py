@@ -51,8 +51,8 @@ def test_records(text, record):
 
 
 def test_a_report_has_the_fields_of_release_0_7_0():
-    report = Report(1, 2, 3, {3: 9}, 4, True, "b", 5, Failure(6, 7, "E", True), 8, "d", False, True)
-    fields = [1, 2, 3, {3: 9}, 4, True, True, True, "b", "", 5, 6, 7, "E", True, 8, "d", False, True, False, False]
+    report = Report(1, 2, 3, {3: 9}, 4, True, "b", 5, Failure(6, 7, "E", True), 8, "d", False, True, is_edited=True)
+    fields = [1, 2, 3, {3: 9}, 4, True, True, True, "b", "", 5, 6, 7, "E", True, 8, "d", False, True, False, True]
     assert encoded(report).fields == tuple(fields)
     assert report_in(decode_body(39, msgpack.encode(fields)).fields) == report
     fields[5:7] = False, False  # The marks behind the applied index are then no votes.
