@@ -19,7 +19,7 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="print the story and the nodes' warnings")
     parser.add_argument("--mutants", action="store_true", help="also plant each fault, and look for a seed that fails")
     asked = parser.parse_args()
-    began, failed, seen = time.monotonic(), [], Counter[str]()
+    began, failed, seen, excused = time.monotonic(), [], Counter[str](), Counter[str]()
     seeds = range(asked.first, asked.first + asked.seeds)
     for seed in seeds:
         problem = problem_in(seed, history := History())
@@ -28,8 +28,10 @@ def main() -> int:
         if problem:
             failed.append(f"seed {seed}")
             print(f"seed {seed}: {problem}", flush=True)
-        seen.update([*history.causes, *(f"alarm {each}" for each in history.alarms), *["excused"] * history.is_excused])
-    print("Seeds with:", ", ".join(f"{name} {count}" for name, count in sorted(seen.items())))
+        seen.update([*history.causes, *(f"alarm {each}" for each in history.alarms)])
+        excused.update(history.excuses)
+    for title, counts in (("Seeds with:", seen), ("Seeds excused by:", excused)):
+        print(title, ", ".join(f"{name} {count}" for name, count in sorted(counts.items())) or "nothing")
     for mutant in MUTANTS if asked.mutants else ():
         if not (caught := catch(mutant, seeds)):
             failed.append(mutant.name)

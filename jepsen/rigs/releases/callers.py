@@ -77,15 +77,15 @@ class Callers:
         if not fleet.is_up(name):
             return False
         try:
-            is_altered, seen = await fleet.read(name, lambda db: (name in fleet.altered, glance(db)), TIMEOUT_S)
+            is_altered, seen = await fleet.read(name, lambda db: (fleet.is_edited(name), glance(db)), TIMEOUT_S)
         except (FencepostError, KeyError):  # The second is what has stopped the node.
             return False
         if not is_altered:
             self._history.reads.append(Read(name, acknowledged, *seen))
         return True
 
-    async def require_service(self) -> None:
-        """A majority of the nodes must each take a payment and answer a read."""
+    async def require_service(self, *, everywhere: bool = False) -> None:
+        """A majority of the nodes, or all, must each take a payment and answer a read."""
         fleet, loop, served = self._fleet, asyncio.get_running_loop(), set[str]()
         deadline = loop.time() + WITHIN_S
 
@@ -93,7 +93,7 @@ class Callers:
             if await self.read(name) and await self.pay(name, self.new_payment(name, is_plain=True)):
                 served.add(name)
 
-        while not fleet.is_majority(served):
+        while not (served.issuperset(fleet.names) if everywhere else fleet.is_majority(served)):
             if loop.time() > deadline:
                 raise Violation(f"only {sorted(served)} serve after {WITHIN_S} s")
             await asyncio.gather(asyncio.sleep(TICK_S), *(probe(name) for name in fleet.names if name not in served))

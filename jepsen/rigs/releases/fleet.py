@@ -1,4 +1,4 @@
-"""A simulated cluster whose nodes run different releases, with a supervisor and a monitor."""
+"""A simulated cluster whose nodes run different releases, with a supervisor, a monitor and an operator."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from typing import Any, TypeVar
 from ....base.errors import FencepostError
 from ....raft.core.events import Role
 from ...embedded.cluster import Cluster
-from .rules import CAUSES, History, State
+from .majorities import Majorities, Voter
+from .rules import CAUSES, Flaws, History, State
 
 T = TypeVar("T")
 Traits = frozenset[str]
@@ -26,24 +27,21 @@ Traits = frozenset[str]
 TICK_S = 0.25
 WITHIN_S = 30
 """How long the cluster may take for what it owes, once the faults have ended."""
-ABSENT_S = 4
-"""A sound node that is away for less than this still counts towards a majority."""
-CONFIRMED_S = 2
-"""After this time, a scan has confirmed a copy."""
-SPLIT_WITHIN_S = 10
-"""A split is justified if there was no majority this shortly before it was reported."""
+OPERATOR_S = 3
+"""For how long a finding must ask for a choice of state before the operator makes one."""
 _SOURCE = Path(__file__).with_name("program.py")
 
 
 def load_release(traits: Traits, folder: Path) -> Any:
-    """Each release is a file of its own, because nodes tell builds apart by their source."""
+    """Each release is a file of its own, because nodes tell builds apart by their source. That lacks the fee."""
     path = folder / f"{'_'.join(['release', *sorted(traits)]).replace('-', '_')}.py"
-    path.write_text(_SOURCE.read_text().replace("...] = ()", f"...] = {tuple(sorted(traits))}", 1))
+    path.write_text(_SOURCE.read_text().replace("...] = ()", f"...] = {tuple(sorted(traits - {'fee'}))}", 1))
     spec = importlib.util.spec_from_file_location(path.stem, path)
     assert spec is not None
     assert spec.loader is not None
     module = sys.modules[path.stem] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
+    vars(module)["FEE_CENTS"] = int("fee" in traits)
     return module
 
 
@@ -57,17 +55,17 @@ class Fleet(Cluster[Any]):
         """The module of each node's latest start."""
         self.releases: dict[Traits, Any] = {}
         self.skip_entries: list[int] = []
-        self.starts = 0
         self.failed_at = 0
         """The entry that a stopped node has named in its error."""
-        self.altered: set[str] = set()
-        """The nodes whose files have an alteration now."""
+        self.flaws: dict[str, Flaws] = defaultdict(frozenset)
+        self.majorities = Majorities(history, asyncio.get_running_loop().time)
         self.cut_off: set[str] = set()
         self.findings: set[str] = set()
         """The causes of the leader's latest findings."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._copied_s: dict[str, float] = defaultdict(float)
-        self._no_majority_s = 0.0
+        self._running: dict[str, Traits] = {}
+        """The traits of each node's latest start, with ``skip`` if it was told to skip an entry."""
+        self._stalled: dict[str, bool] = defaultdict(bool)
         self._starting = ""
         self._began_s = asyncio.get_running_loop().time()
 
@@ -77,27 +75,34 @@ class Fleet(Cluster[Any]):
     def log(self, level: str, fields: Mapping[str, Any]) -> None:
         shown = " ".join(f"{key}={value}" for key, value in fields.items() if key not in ("event", "next_step"))
         self.note(f"    {level} {fields['event']} {shown}"[:400])
+        if fields["event"] == "replicas_split":
+            self._look()
+            self.majorities.split(fields["reason"])
 
     def _make_machine(self, path: Path) -> Any:
         name = self._starting = path.stem
-        self.starts += 1
+        self.majorities.pauses_end()
         if (traits := self.traits[name]) not in self.releases:
             release = self.releases[traits] = load_release(traits, self.folder)
             release.uniform = self.chance.random
             release.send = lambda payment, operation: self.history.mails[payment].add(operation)
         program = self.programs[name] = self.releases[traits]
         self._options["skip_entries"] = self.skip_entries
+        self._running[name] = traits | {"skip"} if self.skip_entries else traits
+        self._look()
         if not self.on_disk:
             return program.InMemory()
         machine = program.on_disk(path)
         replace = machine._replace
 
         def take_copy(*arguments: Any) -> None:
+            self._look()
             replace(*arguments)
             self.history.copies[name] += 1
-            self._copied_s[name] = asyncio.get_running_loop().time()
             self.note(f"{name} has taken a copy")
+            before, staging = self.flaws[name], name in self.nodes and self.nodes[name]._started.server.staging
             self.examine(name)
+            self.majorities.copied(name, before, self.flaws[name], had_given_way=bool(staging and staging._given_way))
 
         machine._replace = take_copy
         return machine
@@ -119,9 +124,12 @@ class Fleet(Cluster[Any]):
             return State.of(db)
 
     def examine(self, name: str) -> None:
-        self.altered.discard(name)
-        if self.path_of(name).exists() and not self.state_of(name).is_sound():
-            self.altered.add(name)
+        """Call this when a node's file was changed by anything but its commands."""
+        self.flaws[name] = self.state_of(name).flaws() if self.path_of(name).exists() else frozenset()
+        self._look()
+
+    def is_edited(self, name: str) -> bool:
+        return any("accounts" in flaw for flaw in self.flaws[name])
 
     async def read(self, name: str, query: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
         machine = self.machines[name]
@@ -157,13 +165,14 @@ class Fleet(Cluster[Any]):
     async def join(self, name: str, traits: Traits) -> str:
         async with self._locks[name]:
             self.traits[name] = traits
+            self.majorities.shaken.add(name)
             return await self.start_new(name)
 
     def _alarm(self, alarm: str, message: str) -> None:
         if alarm == "stopped" or alarm not in self.history.alarms:
             self.note(f"alarm {alarm}: {message}")
-            if alarm == "split" and asyncio.get_running_loop().time() < self._no_majority_s + SPLIT_WITHIN_S:
-                self.history.causes.add("tie")
+            if alarm == "overruled":
+                self.majorities.overruled(message)
         self.history.alarms.setdefault(alarm, message)
 
     async def supervise(self) -> None:
@@ -179,6 +188,8 @@ class Fleet(Cluster[Any]):
         return name in self.nodes and not self.nodes[name]._started.watch.ended
 
     async def monitor(self) -> None:
+        """Record the findings, and follow the remedy if no voter has a state to give."""
+        asked_s = 0
         async with self.client() as client:
             while True:
                 await asyncio.sleep(1)
@@ -188,40 +199,43 @@ class Fleet(Cluster[Any]):
                     for each in findings:
                         if each.cause in CAUSES:
                             self._alarm(each.cause, each.message)
+                    choice = re.search(r"so choose among (\w+)", " ".join(each.remedy for each in findings))
+                    if (asked_s := asked_s + 1 if choice else 0) >= OPERATOR_S and choice:
+                        self.majorities.stranded()
+                        await self.keep(choice[1])
 
-    async def watch_majority(self) -> None:
-        """Record whether the story leaves no majority with one outcome. The nodes' own opinion plays no part."""
-        now = asyncio.get_running_loop().time
-        calm_s = majority_s = now()
+    async def keep(self, name: str) -> None:
+        self.note(f"the operator keeps the state of {name}")
+        self.majorities.shaken.update(self.names)
+        self.majorities.pauses_end()
+        async with self.client() as client:
+            await client.call("machine.keep", {"node": name}, leader=True, timeout_s=5)
+
+    async def watch(self) -> None:
         while True:
             await asyncio.sleep(TICK_S / 2)
-            odd = self.altered | {name for name, program in self.programs.items() if "random" in program.TRAITS}
-            calm_s = calm_s if odd else now()
-            # A copy is no second vote for the state of its source.
-            sound = [name for name in self.names if name not in odd and self._copied_s[name] < calm_s - CONFIRMED_S]
-            sound = [name for name in sound if not odd or not self._needs_copy(name)]
-            changed = {name for name, program in self.programs.items() if "logic" in program.TRAITS}
-            if odd:  # Two nodes with different logic cannot outvote a third together.
-                sound = max(sorted({*sound} - changed), sorted({*sound} & changed), key=len)
-            is_even = 2 * len(changed) == len(self.names)
-            if not is_even and (not odd or self.is_majority(name for name in sound if self._is_present(name))):
-                majority_s = now()
-            elif is_even or not self.is_majority(sound) or now() > majority_s + ABSENT_S:
-                if now() > self._no_majority_s + 1:
-                    self.note(f"no majority: {sorted(odd) or 'two equal halves'} differ, and {sound} are sound")
-                self._no_majority_s = now()
-                self.history.causes.add("no majority")
-            if "split" in self.findings and (self.altered or "logic" in self.history.causes):
-                self.history.causes.add("unchecked")
+            self._look()
+
+    def _look(self) -> None:
+        self.majorities.look([self._voter(name) for name in self._running], is_split="split" in self.findings)
+
+    def _voter(self, name: str) -> Voter:
+        if is_up := self.is_up(name):  # A node that is down counts as it was last seen.
+            self._stalled[name] = bool(self.nodes[name].status.stalled)
+        return Voter(
+            name,
+            self._running[name],
+            self.flaws[name],
+            is_present=is_up and name not in self.cut_off,
+            is_ready=is_up and self.nodes[name].status.ready,
+            is_stalled=self._stalled[name],
+            is_behind=self._needs_copy(name),
+        )
 
     def _needs_copy(self, name: str) -> bool:
-        """Whether the leader has compacted entries that this node lacks, so that its own state cannot catch up."""
         rafts = {each: node._started.server.loop.raft for each, node in self.nodes.items()}
         compacted = [raft.log.previous_index for raft in rafts.values() if raft.role is Role.LEADER]
         return name in rafts and rafts[name].log.last_index < max(compacted, default=0)
-
-    def _is_present(self, name: str) -> bool:
-        return self.is_up(name) and name not in self.cut_off
 
     def is_majority(self, names: Iterable[str]) -> bool:
         return 2 * len(list(names)) > len(self.names)

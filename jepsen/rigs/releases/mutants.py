@@ -6,14 +6,18 @@ from collections.abc import Iterable
 
 from ....runtime.embedding.hosts.staging import Staging
 from ....runtime.embedding.verdicts.checker import Checker
-from ....runtime.embedding.verdicts.decide import decide
+from ....runtime.embedding.verdicts.decide import _on_tie, decide
 from ....runtime.embedding.verdicts.gate import ProgramGate
+from ....runtime.embedding.verdicts.rejoining import Rejoining
+from ....runtime.embedding.verdicts.repair import Repair
 from ....runtime.embedding.verdicts.scans import Scans
 from ...proof.mutants.mutant import Mutant, mutants_of
 from .rules import History
 from .run import problem_in
 
 _mutant = mutants_of("verdicts")
+_EDITS_WIN_TIES = ((Checker.report, "self._edited_at > 0", "False"),)
+"""A node that has noticed an edit loses a tie. That would hide the faults in what follows a wrong winner."""
 
 MUTANTS: dict[Mutant, int] = {
     _mutant(
@@ -23,15 +27,41 @@ MUTANTS: dict[Mutant, int] = {
         "if False else",
         None,
         ((Checker.is_applied_alone, "return bool(", "return False and bool("),),
-    ): 8,
+    ): 900536,
     _mutant(
         "one failing node abandons a command", decide, "failed and is_majority(tally.configuration, failed)", "failed"
-    ): 42,
+    ): 900359,
     _mutant(
         "a field is admitted before every member has it", ProgramGate.admits, "if self._lacking[2] and", "if False and"
-    ): 68,
-    _mutant("rows that no command touches are not compared", Scans._begin_if_due, "if is_due or", "if False and"): 22,
-    _mutant("half of an abandoned command stays in memory", Staging._take, "not failure.is_clean", "False"): 9,
+    ): 900508,
+    _mutant(
+        "rows that no command touches are not compared", Scans._begin_if_due, "if is_due or", "if False and"
+    ): 900521,
+    _mutant("half of an abandoned command stays in memory", Staging._take, "not failure.is_clean", "False"): 900553,
+    _mutant("a tie is split at once", _on_tie, "> 1 and tally.same_build and", "> 1 or"): 900559,
+    _mutant(
+        "a tie does not wait for an absent voter",
+        _on_tie,
+        "outstanding | silent.difference(tally.slow)",
+        "outstanding",
+        None,
+        _EDITS_WIN_TIES,
+    ): 900582,
+    _mutant(
+        "a tie is settled without the checksums",
+        _on_tie,
+        "if not each.is_verified",
+        "if False",
+        None,
+        ((Checker._verify, "if self._verifying != index", "if False"),),
+    ): 900517,
+    _mutant("replicas without a majority are never split", _on_tie, "if len(camps) > 1 and", "if False and"): 900511,
+    _mutant("voters that have given way are not called back", Rejoining.look, "if is_due and", "if False and"): 900381,
+    _mutant("no pause between copies", Repair.begin_pause, "self._pause_ends_at, self._rested_at =", "_ ="): 900564,
+    _mutant(
+        "no finding after a lost tie", Checker._has_lost, "if not is_firm", "if False", None, _EDITS_WIN_TIES
+    ): 900559,
+    _mutant("a finding after every lost vote", Checker._has_lost, "if not is_firm", "if True"): 900359,
 }
 
 

@@ -17,13 +17,16 @@ SCHEMA = """
 CREATE TABLE accounts (name TEXT PRIMARY KEY, cents INTEGER NOT NULL);
 CREATE TABLE journal (position INTEGER PRIMARY KEY, id TEXT, account TEXT, cents INTEGER, balance INTEGER, note, salt);
 CREATE TABLE mailed (id TEXT);
+CREATE TABLE rates (name TEXT, percent INTEGER);
+INSERT INTO rates VALUES ('the rate', 100);
 INSERT INTO accounts VALUES ('a', 0), ('b', 0), ('c', 0);
 """
 _INDEX = "UNIQUE INDEX" if "bad-migration" in TRAITS else "INDEX"
 _MIGRATION = f"ALTER TABLE journal ADD COLUMN entry INTEGER; CREATE {_INDEX} by_account ON journal (account);"
 MIGRATIONS = [_MIGRATION] if "migration" in TRAITS else []
 
-# The rig replaces these two.
+# The rig replaces these three. They stand for imported modules, which are no part of a build.
+FEE_CENTS = 0
 uniform: Callable[[], float] = random.random
 send: Callable[[str, str], None] = print
 
@@ -69,7 +72,8 @@ def apply(db: sqlite3.Connection, context: ApplyContext, command: Command) -> Re
     if isinstance(command, Mailed):
         db.execute("INSERT INTO mailed VALUES (?)", (command.ending.request,))
         return Receipt(0, 0)
-    cents = command.cents + ("logic" in TRAITS and command.cents % 5 == 0)
+    cents = command.cents * db.execute("SELECT percent FROM rates").fetchone()[0] // 100
+    cents += ("logic" in TRAITS and command.cents % 5 == 0) - FEE_CENTS * (command.cents < 0)
     balance = db.execute("SELECT cents FROM accounts WHERE name = ?", (command.account,)).fetchone()[0] + cents
     if balance < 0:
         raise ProposalRejected("overdrawn")

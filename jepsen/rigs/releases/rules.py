@@ -12,13 +12,17 @@ from .program import POISON_CENTS
 
 ALTERED = "altered"
 """The note of a row that was altered."""
-DIFFERING = {"altered", "logic", "random", "mixed raising", "rollback", "skip"}
+FLIPPED = "a flipped bit"
+Flaws = frozenset[str]
+"""What is wrong with a state, in words that name the table, and that stay the same after more commands."""
+DIFFERING = {"altered", "logic", "fee", "random", "mixed raising", "rollback", "skip"}
 CAUSES = {
     "abandoned": {"raising", "skip", "altered"},
     "migration-failed": {"bad-migration"},
-    "split": {"tie"},
+    "split": {"split without a majority", "split against the log"},
+    "overruled": DIFFERING,
     "diverged": DIFFERING,
-    "node-stalled": DIFFERING | {"lost"},
+    "node-stalled": DIFFERING | {"lost", "flipped"},
     "stopped": {"rollback", "skip"},
 }
 """For each alarm, what in a story can justify it."""
@@ -48,24 +52,34 @@ class State(NamedTuple):
     journal: list[Row]
     mailed: list[str]
     rest: list[Any]
+    percent: int = 100
 
     @classmethod
     def of(cls, db: sqlite3.Connection) -> State:
         rows = db.execute("SELECT * FROM journal ORDER BY position").fetchall()
         mailed = [row[0] for row in db.execute("SELECT id FROM mailed ORDER BY rowid")]
-        return cls(glance(db)[1], [Row(*row[:6]) for row in rows], mailed, [row[6:] for row in rows])
+        [(percent,)] = db.execute("SELECT percent FROM rates")
+        return cls(glance(db)[1], [Row(*row[:6]) for row in rows], mailed, [row[6:] for row in rows], percent)
 
     def balances_at(self, position: int) -> dict[str, int]:
         return dict.fromkeys("abc", 0) | {row.account: row.balance for row in self.journal[:position]}
 
-    def is_sound(self) -> bool:
-        """Whether commands alone can have made this state. Every alteration breaks that, also after more commands."""
-        sums = dict.fromkeys("abc", 0)
+    def flaws(self) -> Flaws:
+        """Empty if commands alone can have made this state."""
+        sums, flaws, adds_up = dict.fromkeys("abc", 0), set(), True
         for row in self.journal:
             sums[row.account] += row.cents
-            if row.balance != sums[row.account] or row.note == ALTERED:
-                return False
-        return sums == self.accounts
+            adds_up &= row.balance == sums[row.account]
+        for name, cents in sums.items():
+            if name not in self.accounts:
+                flaws.add(f"accounts lack {name}")
+            elif self.accounts[name] != cents:
+                flaws.add(f"accounts have {self.accounts[name] - cents:+} for {name}")
+        if not (adds_up or flaws):
+            flaws.add("the balances do not add up")
+        if any(row.note == ALTERED for row in self.journal):
+            flaws.add("the journal has an altered note")
+        return frozenset(flaws | {FLIPPED} if self.percent != 100 else flaws)
 
 
 def glance(db: sqlite3.Connection) -> tuple[int, dict[str, int]]:
@@ -108,11 +122,14 @@ class History:
     """By payment, the operation ids under which its mail was sent."""
     copies: Counter[str] = field(default_factory=Counter)
     notes: list[str] = field(default_factory=list)
-
-    @property
-    def is_excused(self) -> bool:
-        """Whether a justified split has left altered rows or changed logic unchecked. A random value is no excuse."""
-        return "split" in self.alarms and {"tie", "unchecked"} <= self.causes
+    problems: list[str] = field(default_factory=list)
+    """The verdicts and copies that were wrong at their time."""
+    may_win: set[str] = field(default_factory=set)
+    """The edits against which, at some time, no majority could vote."""
+    spread_by: dict[str, str] = field(default_factory=dict)
+    """How each edit has first reached a second node: ``tie`` if a sound node had lost to it, and otherwise ``copy``."""
+    excuses: set[str] = field(default_factory=set)
+    """Why answers may be contradicted: ``split`` for nodes with other logic or rows, ``keep`` for a choice of state."""
 
 
 def false_alarms(history: History) -> Iterator[str]:
@@ -120,7 +137,7 @@ def false_alarms(history: History) -> Iterator[str]:
         for code in payment.refusals:
             if not REFUSALS.get(code, set()) & history.causes:
                 yield f"refused without a cause: {payment}"
-        is_innocent = payment.cents != POISON_CENTS and "no majority" not in history.causes
+        is_innocent = payment.cents != POISON_CENTS and f"accounts lack {payment.account}" not in history.may_win
         is_wrongly_skipped = SKIPPED in payment.answers and "skip" not in history.causes
         if is_wrongly_skipped or (is_innocent and "PROPOSAL_ABANDONED" in payment.answers):
             yield f"abandoned without a cause: {payment}"
@@ -132,10 +149,12 @@ def false_alarms(history: History) -> Iterator[str]:
 def contradictions(history: History, final: State) -> Iterator[str]:
     """Compare all that callers and the mail server were told with a node's final state."""
     yield from _repeats(final)
-    if history.is_excused:
+    if FLIPPED in final.flaws():
+        yield f"{FLIPPED} has gone unnoticed"
+    if history.excuses:
         return
-    if not final.is_sound():
-        yield "an altered state has won"
+    if flaws := final.flaws() - history.may_win:
+        yield f"an altered state has won against a majority: {sorted(flaws)}"
     rows: dict[str, list[Row]] = defaultdict(list)
     for row in final.journal:
         rows[row.id].append(row)
@@ -170,8 +189,10 @@ def _problem_of(payment: Payment, rows: list[Row], history: History) -> str:
         return "a receipt is contradicted"
     if rows and (isinstance(told, str) or not payment.open_tries):
         return "applied although it was refused"
-    if rows and rows[0].note != payment.note:
+    if rows and rows[0].note not in (payment.note, ALTERED):
         return "a field was lost"
+    if rows and abs(rows[0].cents - payment.cents) > 1:  # Changed logic and the fee make one cent of a difference.
+        return "another amount was paid"
     if (sent := len(history.mails.get(payment.id, ()))) != len(rows):
         return f"{sent} mails were enqueued"
     return ""

@@ -15,8 +15,6 @@ from unittest.mock import patch
 from ....api.proposals.envelope import Retention
 from ....base.units import SECOND
 from ....runtime.embedding.verdicts import scans
-
-COPIES_MAX = 3
 from ...embedded.simulator import simulate
 from ...sim.quiet import logging_to
 from ...sim.violation import Violation
@@ -82,9 +80,7 @@ async def _run(chance: Random, history: History, folder: Path) -> None:
             try:
                 await fleet.start()
                 async with asyncio.TaskGroup() as group:
-                    watchers = [
-                        group.create_task(each()) for each in (fleet.supervise, fleet.monitor, fleet.watch_majority)
-                    ]
+                    watchers = [group.create_task(each()) for each in (fleet.supervise, fleet.monitor, fleet.watch)]
                     await _play(fleet, callers, story, group)
                     await _judge(fleet, callers)
                     for task in watchers:
@@ -103,7 +99,6 @@ async def _play(fleet: Fleet, callers: Callers, story: Story, group: asyncio.Tas
         await callers.require_service()
     load = [group.create_task(callers.call()) for _ in range(3)]
     for _ in range(fleet.chance.randint(1, 3)):
-        before, starts = fleet.history.copies.copy(), fleet.starts
         await story.act()
         await story.complete_release()
         await callers.require_service()
@@ -111,9 +106,11 @@ async def _play(fleet: Fleet, callers: Callers, story: Story, group: asyncio.Tas
             await until(
                 "the version rises", lambda: any(node.status.machine_version == 2 for node in fleet.nodes.values())
             )
-        # Each start may bring another build, which allows a new row of copies.
-        if max((fleet.history.copies - before).values(), default=0) > COPIES_MAX * (1 + fleet.starts - starts):
-            raise Violation(f"too many copies: {fleet.history.copies - before}")
+        if "random" in story.release:
+            await until("random values split the replicas", lambda: "split" in fleet.findings)
+            await callers.require_service(everywhere=True)
+        elif "split" in fleet.findings and fleet.chance.random() < 0.5:
+            await story.end_split()
     await asyncio.sleep(1)
     for task in load:
         task.cancel()
@@ -142,12 +139,16 @@ async def _judge(fleet: Fleet, callers: Callers) -> None:
     await until("the nodes agree again", is_settled)
     if any("PROPOSAL_ABANDONED" in each.answers for each in history.payments):
         await until("an abandoned command is reported", lambda: "abandoned" in fleet.findings)
-    problems = list(false_alarms(history))
+    if "a sound node has lost" in history.causes:
+        await until("a sound node that has lost is reported", lambda: "overruled" in fleet.findings)
+    problems = [*history.problems, *false_alarms(history)]
     for name in fleet.names:
         problems += [f"{name}: {each}" for each in contradictions(history, fleet.state_of(name))]
+    for flaw in () if history.excuses else fleet.state_of("n1").flaws():
+        history.excuses.add(f"edit by {history.spread_by.get(flaw)}")
     if history.copies != copies:
         problems.append(f"copies go on in a settled cluster: {history.copies - copies}")
-    if history.copies and "whole log" in history.causes and not history.causes & {"lost", *DIFFERING}:
+    if history.copies and "whole log" in history.causes and not history.causes & {"lost", "flipped", *DIFFERING}:
         problems.append(f"copies without a cause: {history.copies}")
     if problems:
         raise Violation("\n".join(problems[:5]))

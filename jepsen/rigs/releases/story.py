@@ -7,12 +7,13 @@ import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
+from typing import Any
 
-from ....base.errors import FencepostError
+from ....base.errors import FencepostError, StorageError
 from ...sim.violation import Violation
 from .callers import Callers
 from .fleet import TICK_S, WITHIN_S, Fleet, Traits
-from .rules import ALTERED
+from .rules import ALTERED, DIFFERING
 
 Event = Callable[[], Awaitable[None]]
 
@@ -35,6 +36,10 @@ async def until(what: str, is_done: Callable[[], object], within_s: float = WITH
     raise Violation(f"not within {within_s:g} s: {what}")
 
 
+def _is_idle(machine: Any) -> bool:
+    return bool(machine._is_open and not machine._database.writer.in_transaction)
+
+
 class Story:
     def __init__(self, fleet: Fleet, callers: Callers, *, is_harmless: bool, stops: bool) -> None:
         self._fleet, self._callers, self._chance, self._causes = fleet, callers, fleet.chance, fleet.history.causes
@@ -54,10 +59,16 @@ class Story:
             changes += [self._skip_any]
             changes += 2 * [self._fail_migration] * ("migration" not in self.release)
             if fleet.on_disk:
-                changes += [partial(self._roll_out, {trait}) for trait in ("logic", "logic", "random")]
+                changes += [partial(self._roll_out, {trait}) for trait in ("logic", "fee", "random")]
+                changes += [partial(self._try_out, trait) for trait in ("logic", "fee", "fee")]
                 mishaps += [self._alter, self._alter, self._alter, self._lose_file]
+                mishaps += [partial(self._in_an_outage, each) for each in (self._alter, self._lose_file)]
         events = chance.sample(changes, chance.random() < 0.8 and bool(changes))
         events += chance.sample(mishaps, min(len(mishaps), chance.choice([0, 1, 1, 1, 2])))
+        if self._alter in mishaps and not self._causes & DIFFERING and chance.random() < 0.12:
+            # This comes alone, because a node whose outcome nobody can dispute does not verify its checksums.
+            flips: list[Event] = [self._flip_bit, partial(self._in_an_outage, self._flip_bit)]
+            events = [chance.choice(flips)]
         events += chance.sample([self._partition, self._kill, self._kill_all], chance.choice([0, 0, 1, 1, 2]))
         await asyncio.gather(*map(self._later, events))
 
@@ -88,6 +99,15 @@ class Story:
         """Add the traits, or take them out if the release has them, which corrects an ``apply`` that raises."""
         await self._deploy(self.release ^ traits)
 
+    async def _try_out(self, trait: str) -> None:
+        """A canary runs for a while. Then the release is rolled out or back."""
+        before = self.release
+        await self._deploy(before ^ {trait}, 1)
+        await asyncio.sleep(self._chance.uniform(2, 15))
+        if self._chance.random() < 0.5:
+            self.release = before
+        await self.complete_release()
+
     async def _roll_back(self) -> None:
         before, trait = (
             self.release,
@@ -107,7 +127,7 @@ class Story:
         await self._deploy(self._chance.choice([before, before | {"migration"}]))
 
     async def complete_release(self) -> None:
-        """A member may have joined during a rollout."""
+        """Restart the nodes that run another release. One of them may have joined during a rollout."""
         for name in self._fleet.names:
             if self._fleet.traits[name] != self.release:
                 async with self._fleet.down(name, hand_over=True):
@@ -135,14 +155,20 @@ class Story:
         self._fleet.note(f"skip_entries is [{index}]")
         self._fleet.skip_entries = [index]
         await self._deploy(self.release)
-        await self._callers.require_service()
+        try:
+            await self._callers.require_service()
+        except Violation:
+            # One half may have applied the entry. The other half then says that the setting must be removed.
+            stalls = [node.status.stalled for node in self._fleet.nodes.values()]
+            if 2 * sum("remove it if others have applied it" in each for each in stalls) != len(self._fleet.names):
+                raise
         self._fleet.skip_entries = []
         await self._deploy(self.release)
 
     # -- mishaps ------------------------------------------------------------------------------------
 
-    async def _alter(self) -> None:
-        name, statement = self._victim(), self._chance.choice(ALTERATIONS)
+    async def _alter(self, name: str = "") -> None:
+        name, statement = name or self._victim(), self._chance.choice(ALTERATIONS)
         if self._alterations.setdefault(statement, name) != name:
             return  # Two nodes that are wrong in the same way could be a majority, and nothing can tell that.
         if self._chance.random() < 0.5:
@@ -164,19 +190,41 @@ class Story:
             fleet.note(f"{name} is altered: {statement}")
             fleet.examine(name)
 
-    async def _lose_file(self) -> None:
+    async def _flip_bit(self, name: str = "") -> None:
+        """Change the rate in a running node's file. The next payment reads it, before any scan does."""
+        fleet, name = self._fleet, name or self._victim()
+        while not (fleet.is_up(name) and _is_idle(machine := fleet.machines[name])):  # noqa: ASYNC110 - it has no event
+            await asyncio.sleep(TICK_S / 10)
+        try:  # Otherwise SQLite would read the page from the WAL, or from its cache.
+            machine._database.empty_wal()
+        except StorageError:  # The node is giving out a copy.
+            return
+        machine._database.writer.own("PRAGMA shrink_memory")
+        if (at := fleet.path_of(name).read_bytes().find(b"the rate\x64")) >= 0:
+            self._causes.add("flipped")
+            with fleet.path_of(name).open("r+b") as file:
+                file.seek(at + len("the rate"))
+                file.write(b"\x24")
+            fleet.note(f"a bit flips on {name}")
+            fleet.majorities.shaken.add(name)
+            fleet.examine(name)
+
+    async def _lose_file(self, name: str = "") -> None:
         """Delete a node's file, or set it back to a copy of a few seconds ago."""
-        fleet, name, older = self._fleet, self._victim(), self._fleet.folder / "older"
+        fleet, name = self._fleet, name or self._victim()
+        older = fleet.folder / f"older-{self._chance.getrandbits(32)}"
         self._causes.add("lost")
-        with closing(fleet.connect(name)) as db, closing(sqlite3.connect(older)) as copy:
-            db.backup(copy)
+        if fleet.path_of(name).exists():
+            with closing(fleet.connect(name)) as db, closing(sqlite3.connect(older)) as copy:
+                db.backup(copy)
         await self._pause(8)
         async with fleet.down(name, hand_over=False):
             for suffix in ("", "-wal", "-shm"):
                 fleet.folder.joinpath(f"{name}.state{suffix}").unlink(missing_ok=True)
-            if self._chance.random() < 0.5:
+            if self._chance.random() < 0.5 and older.exists():
                 older.replace(fleet.path_of(name))
             fleet.note(f"the file of {name} is {'set back' if fleet.path_of(name).exists() else 'lost'}")
+            fleet.majorities.shaken.add(name)
             fleet.examine(name)
 
     async def _add_member(self) -> None:
@@ -195,6 +243,14 @@ class Story:
                 await asyncio.sleep(1)
         raise Violation(f"{name} cannot be added")
 
+    async def end_split(self) -> None:
+        """The program is deterministic again, so the operator chooses a state."""
+        fleet = self._fleet
+        await self._callers.require_service(everywhere=True)
+        await fleet.keep(self._victim())
+        await until("the split ends", lambda: "split" not in fleet.findings)
+        await self._callers.require_service(everywhere=True)
+
     # -- faults -------------------------------------------------------------------------------------
 
     async def _partition(self) -> None:
@@ -210,6 +266,18 @@ class Story:
     async def _kill(self, name: str = "") -> None:
         async with self._fleet.down(name or self._victim(), hand_over=False):
             await self._pause(2 if name else 8)
+
+    async def _in_an_outage(self, mishap: Callable[[str], Awaitable[None]]) -> None:
+        """The leader has the mishap, while a follower is down for about as long as a tie waits for it."""
+        fleet = self._fleet
+        leader = next((name for name, node in fleet.nodes.items() if node.status.role == "leader"), "")
+        follower = self._chance.choice([name for name in fleet.names if name != leader])
+
+        async def outage() -> None:
+            async with fleet.down(follower, hand_over=False):
+                await asyncio.sleep(self._chance.uniform(2, 10))
+
+        await asyncio.gather(outage(), self._later(partial(mishap, leader)))
 
     async def _kill_all(self) -> None:
         await asyncio.gather(*map(self._kill, self._fleet.names))

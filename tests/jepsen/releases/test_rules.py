@@ -44,6 +44,9 @@ def test_consistent_history_passes():
         (history_of(), FINAL._replace(mailed=["p2"]), "without its payment"),
         (history_of(), FINAL._replace(journal=[PAID._replace(note=ALTERED)]), "an altered state has won"),
         (history_of(), FINAL._replace(accounts={"a": 10}), "an altered state has won"),
+        (history_of(), FINAL._replace(journal=[PAID._replace(balance=9)]), "do not add up"),
+        (history_of(), FINAL._replace(percent=36), "a flipped bit has gone unnoticed"),
+        (history_of(), FINAL._replace(journal=[PAID._replace(cents=3)]), "another amount was paid"),
         (history_of(reads=[Read("n2", 1, 0, dict.fromkeys("abc", 0))]), FINAL, "a read is stale"),
         (history_of(reads=[Read("n2", 0, 1, BALANCES | {"a": 11})]), FINAL, "a read is contradicted"),
         (history_of(reads=[Read("n2", 0, 2, BALANCES)]), FINAL, "a read is contradicted"),
@@ -56,10 +59,10 @@ def test_contradiction_is_found(history, final, problem):
 @pytest.mark.parametrize(
     ("history", "cause"),
     [
-        (History(causes={"altered"}, alarms={"split": "replicas differ"}), "tie"),
+        (History(causes={"altered"}, alarms={"split": "replicas differ"}), "split without a majority"),
+        (History(causes={"flipped", "lost"}, alarms={"overruled": "n1 has given way"}), "fee"),
         (History(causes={"reworded"}, alarms={"diverged": "n1 differs"}), "altered"),
         (history_of(refusals=["FIELD_UNKNOWN"]), "field"),
-        (history_of(answers=["PROPOSAL_ABANDONED"]), "no majority"),
         (history_of(answers=[SKIPPED]), "skip"),
     ],
 )
@@ -69,16 +72,27 @@ def test_alarm_needs_its_cause(history, cause):
     assert list(false_alarms(history)) == []
 
 
-def test_only_a_reported_split_without_a_majority_excuses_contradictions():
-    assert History(causes={"tie", "unchecked"}, alarms={"split": ""}).is_excused
-    assert not History(causes={"tie", "unchecked"}).is_excused
-    assert not History(causes={"unchecked"}, alarms={"split": ""}).is_excused
-    assert not History(causes={"tie", "random"}, alarms={"split": ""}).is_excused
+def test_sound_payment_is_abandoned_only_if_its_account_may_be_lost():
+    history = history_of(answers=["PROPOSAL_ABANDONED"])
+    history.may_win.add("accounts lack b")
+    assert list(false_alarms(history))
+    history.may_win.add("accounts lack a")
+    assert not list(false_alarms(history))
 
 
-def test_split_excuses_other_answers_but_no_repeat():
+def test_edit_that_may_win_excuses_nothing_else():
+    history, final = history_of(), FINAL._replace(journal=[PAID._replace(note=ALTERED)])
+    history.may_win |= final.flaws()
+    assert not list(contradictions(history, final))
+    assert list(contradictions(history, final._replace(accounts=BALANCES | {"b": 1000})))
+    history.payments[0].answers = [(1, 11)]
+    assert list(contradictions(history, final))
+
+
+def test_split_excuses_other_answers_but_no_repeat_and_no_flipped_bit():
     history = history_of(answers=[(1, 11)])
-    history.causes, history.alarms = {"tie", "unchecked"}, {"split": ""}
+    history.excuses.add("split")
     assert not list(contradictions(history, FINAL))
     assert list(contradictions(history, FINAL._replace(journal=[PAID, PAID])))
     assert list(contradictions(history, FINAL._replace(mailed=["p1", "p1"])))
+    assert list(contradictions(history, FINAL._replace(percent=36)))

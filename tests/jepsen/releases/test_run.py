@@ -17,7 +17,7 @@ def test_seed_repeats_its_run():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [2700009, 2700072], ids=["entry skipped twice", "altered leader and its copies"])
+@pytest.mark.parametrize("seed", [900547, 900596], ids=["edited leader that is cut off", "two ties in a row"])
 def test_seed_that_has_found_a_fault_passes(seed):
     assert problem_in(seed, History()) == ""
 
