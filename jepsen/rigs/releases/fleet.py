@@ -15,6 +15,7 @@ from random import Random
 from traceback import format_exception_only
 from typing import Any, TypeVar
 
+from ....api.findings import LAGS
 from ....base.errors import FencepostError
 from ....raft.core.events import Role
 from ...embedded.cluster import Cluster
@@ -192,12 +193,15 @@ class Fleet(Cluster[Any]):
         asked_s = 0
         async with self.client() as client:
             while True:
+                was_cut_off = self.cut_off
                 await asyncio.sleep(1)
                 with suppress(FencepostError):
                     findings = (await client.status(timeout_s=1)).findings or []
                     self.findings = {each.cause for each in findings}
                     for each in findings:
-                        if each.cause in CAUSES:
+                        # A node that is cut off while an entry waits for its verdict does lag, and says so on return.
+                        is_back = each.message.startswith(tuple(f"{name} is stalled: {LAGS}" for name in was_cut_off))
+                        if each.cause in CAUSES and not is_back:
                             self._alarm(each.cause, each.message)
                     choice = re.search(r"so choose among (\w+)", " ".join(each.remedy for each in findings))
                     if (asked_s := asked_s + 1 if choice else 0) >= OPERATOR_S and choice:
