@@ -166,7 +166,9 @@ async def test_a_choice_says_which_state_has_what_the_callers_were_told(kept):
         first_index = (await fleet.nodes["n1"].propose("a")).index
         await asyncio.gather(*(fleet.nodes["n3"].propose("b") for _ in range(49)))
         await release(fleet, first)
-        await propose(fleet, "c")
+        with pytest.raises(ProposalAbandoned):
+            await propose(fleet, "bad")
+        await ask(fleet, DismissFindings())  # It must not end the later finding when a restarted node reads it again.
         lost = f"has other rows for at least 50 acknowledged proposals, from entry {first_index} on"
         plan = await ask(fleet, KeepState(kept, dry_run=True))
         assert plan.differences == (

@@ -114,10 +114,21 @@ async def test_a_leader_that_notices_an_edit_has_it_scanned_and_loses_the_tie():
         await fleet.nodes["n1"].propose("tea")
         await fleet.copied("n1")
         assert await fleet.nodes["n1"].read(lambda db: db.execute("SELECT * FROM idle").fetchall()) == [("kept",)]
-        await pass_time(5)
-        scanned = (await fleet.ask(GetMachine())).comparison
-        await pass_time(5)
-        assert (await fleet.ask(GetMachine())).comparison == scanned
+
+
+@simulated
+async def test_a_harmless_edit_causes_one_scan_and_no_copy():
+    async with Stores(corrected, corrected, corrected) as fleet:
+        passes = []
+        for sql in ("SELECT 1", "INSERT INTO idle VALUES (1); DELETE FROM idle WHERE note = 1", "SELECT 1"):
+            await fleet.nodes["n1"].propose("tea")
+            await pass_time(5)
+            for each in sql.split(";"):
+                fleet.alter("n2", each)
+            await fleet.nodes["n1"].propose("tea")
+            await pass_time(5)
+            passes.append((await fleet.ask(GetMachine())).comparison)
+        assert (passes[0] != passes[1] == passes[2], fleet.copies) == (True, {})
 
 
 @simulated
@@ -225,14 +236,14 @@ async def test_two_nodes_whose_copies_take_long_hardly_hold_the_leader_up():
         assert max(fleet.copies.values()) <= 6
 
 
+@pytest.mark.parametrize("restarted", ["n3", "n2"])
 @simulated
-async def test_a_canary_is_back_at_once_after_a_rollback_while_another_node_is_down():
+async def test_the_pause_of_a_canary_ends_when_a_member_restarts(restarted):
     async with Stores(corrected, corrected, doubling) as fleet:
         await fleet.transfer_leadership("n1")
         async with under_load(fleet, "n1"):
-            await pass_time(20)
-        await fleet.stop("n2")
-        await fleet.deploy(fleet.release(corrected), "n3")
+            await pass_time(25)
+        await fleet.restart(restarted)
         await pass_time(2)
         assert fleet.nodes["n3"].status.ready
         await fleet.stocks()
