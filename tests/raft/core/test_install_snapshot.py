@@ -72,9 +72,9 @@ def test_chunks_are_stored_in_order_and_acknowledged_once_stored() -> None:
     assert stored(node, 8) == [partial(8, sent_at=8)]
     assert part(node, 8, b"89", sent_at=9) == []
     assert node.stores == [
-        StoreChunk(GIVEN, 0, b"0123", False, "n2"),
-        StoreChunk(GIVEN, 4, b"4567", False, "n2"),
-        StoreChunk(GIVEN, 8, b"89", True, "n2"),
+        StoreChunk(GIVEN, 0, b"0123", False),
+        StoreChunk(GIVEN, 4, b"4567", False),
+        StoreChunk(GIVEN, 8, b"89", True),
     ]
     assert received(node) == [InstallSnapshotResponse(3, 10, 10, True, 9, SECOND)]
     assert node.restored == [GIVEN]
