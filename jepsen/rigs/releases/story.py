@@ -193,6 +193,7 @@ class Story:
     async def _flip_bit(self, name: str = "") -> None:
         """Change the rate in a running node's file. The next payment reads it, before any scan does."""
         fleet, name = self._fleet, name or self._victim()
+        # A machine does not signal the end of a batch, and polling is free on virtual time.
         while not (fleet.is_up(name) and _is_idle(machine := fleet.machines[name])):  # noqa: ASYNC110 - it has no event
             await asyncio.sleep(TICK_S / 10)
         try:  # Otherwise SQLite would read the page from the WAL, or from its cache.

@@ -116,5 +116,6 @@ class Verdicts:
         """Otherwise the next release could enqueue something for the last entries, when it replays them."""
         now = self._site.loop.event_loop.time
         deadline = now() + RECORD_WAIT_S
+        # No event says that a record is committed, and polling for half a second at a stop costs nothing.
         while not (self._site.loop.stopped or self.decider.record_now()) and now() < deadline:  # noqa: ASYNC110 - brief
             await asyncio.sleep(_RECORD_POLL_S)
