@@ -46,6 +46,8 @@ class Savepoint(NamedTuple):
     """The hash of the rows that the command had written by then."""
     enqueued: int = 0
     """How many commands it had enqueued."""
+    recorded: int = 0
+    """How many of its statements were recorded."""
 
 
 def _fetching(fetch: Callable[..., Any]) -> Any:
@@ -213,6 +215,9 @@ class Connection(sqlite3.Connection):
     def each_of(self, parameters: Any) -> Any:
         """What ``executemany`` iterates over."""
         return parameters
+
+    def verb_of(self, sql: str) -> str:
+        return self._checked.get(sql) or self._check(sql)
 
     def _check(self, sql: str) -> str:
         if (verb := checked_verb(sql)) in ROW_VERBS:

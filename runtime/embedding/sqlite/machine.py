@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from ....base.errors import ConfigurationError, ProposalRejected, StateMismatch, StorageCorrupt, StorageError
 from ....storage.shortage import patiently
@@ -24,6 +24,7 @@ from .failures import storage_errors
 from .inbox import FileInbox
 from .inspector import Suspicions
 from .interrupting import interrupt
+from .recording import Recording, decode_script, replay
 from .rewriting import rewrite, rewritten_at
 from .space import blanked
 from .statements import check_syntax, checked_verb, fingerprint, split
@@ -32,6 +33,7 @@ from .written import MODULUS
 
 C = TypeVar("C")
 R = TypeVar("R")
+_Step = str | Callable[[sqlite3.Connection, ApplyContext], object]
 
 OWN_TABLES = (
     f"PRAGMA application_id = {files.APPLICATION_ID}",
@@ -60,6 +62,11 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     With ``compare``, the nodes compare the rows that each proposal writes, and all rows in the background.
     ``on_connect(db)`` adds deterministic functions, aggregates, collations and extensions to each connection.
+
+    With ``apply_on="leader"``, only the leader runs ``apply`` and the migrations, and every node replays the SQL that
+    they have written. They may then use clocks and random values, and their logic may change without a version. They
+    must still have no outside effects, because they can run again. By default every node runs them, and they must be
+    deterministic.
     """
 
     _database: Database
@@ -80,12 +87,21 @@ class SqliteMachine(DiskStateMachine[C, R]):
         digest: Callable[[sqlite3.Connection], bytes] | None = None,
         compare: bool = True,
         on_connect: Callable[[sqlite3.Connection], object] | None = None,
+        apply_on: Literal["all", "leader"] = "all",
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
         if os.fspath(path) in ("", ":memory:"):
             raise ConfigurationError("a SqliteMachine needs a file", next_step="give it a path")
         if isinstance(migrations, str):
             raise ConfigurationError("migrations is a string", next_step="pass a list, with one item for each version")
+        if apply_on not in ("all", "leader"):
+            raise ConfigurationError(f"apply_on is {apply_on!r}", next_step='pass "leader" or "all"')
+        if apply_on == "leader" and not compare:
+            raise ConfigurationError(
+                'with apply_on="leader", comparing the rows is what finds a write that was not recorded',
+                next_step="leave out compare=False",
+            )
+        self._on_leader = apply_on == "leader"
         self._path = Path(path).resolve()
         self._annotated_apply = apply
         self._steps = (schema, *migrations)
@@ -171,7 +187,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             for statement in OWN_TABLES:
                 database.writer.own(statement)
             try:
-                self._take_step(database.writer, context := ApplyContext(0, 0, 0))
+                self._take_step(database.writer, context := ApplyContext(0, 0, 0), *self._step(1))
             except sqlite3.Error as error:
                 raise ConfigurationError(f"the schema of {self} fails: {error}", next_step="correct it") from error
             if context._close():
@@ -191,10 +207,37 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def migrate(self, context: ApplyContext) -> None:
         """Run the migration to ``context.version`` in the current batch. The node calls this."""
+        self._migrate(context, *self._step(context.version))
+
+    def _migrate(self, context: ApplyContext, step: _Step, fingerprint: bytes) -> None:
         try:
-            self._take_step(self._database.writer, context)
+            self._take_step(self._database.writer, context, step, fingerprint)
         except StateDamaged as error:
             raise self._unless_damaged() from error
+
+    @contextmanager
+    def _recording(self, bytes_max: int, *, migration: int = 0) -> Iterator[Callable[[], bytes]]:
+        """Roll back all that is applied in this block. The function returns the script of the latest call."""
+        db = self._database.writer
+        recording = Recording(db, bytes_max, self._fingerprint(migration) if migration else b"")
+        vars(db)["run"] = recording.run
+        try:
+            yield recording.take
+        finally:
+            del vars(db)["run"]
+            db.recorded.clear()
+            db.discard()
+
+    def _replay(self, context: ApplyContext, script: bytes) -> None:
+        db = self._database.writer
+        try:
+            db.lend(context, replay, (db, decode_script(script)))
+        except StateDamaged as error:
+            raise self._unless_damaged() from error
+
+    def _replay_migration(self, context: ApplyContext, data: bytes) -> None:
+        script = decode_script(data)
+        self._migrate(context, lambda *_: replay(self._database.writer, script), script.fingerprint)
 
     def _unless_damaged(self) -> BatchLost:
         """Raise :class:`StateDamaged` if a check confirms what SQLite has said. Otherwise only the entry has failed."""
@@ -204,14 +247,16 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 pass
         return BatchLost("SQLite calls the database malformed; rebuild the full-text or other index that is stale")
 
-    def _take_step(self, db: Writer, context: ApplyContext) -> None:
-        step = self._steps[context.version - 1]
+    def _step(self, version: int) -> tuple[_Step, bytes]:
+        return self._steps[version - 1], self._fingerprint(version)
+
+    def _take_step(self, db: Writer, context: ApplyContext, step: _Step, fingerprint: bytes) -> None:
         if isinstance(step, str):
             db.lend(context, db.executescript, (step,))
         else:
             db.lend(context, step, (db, context))
         with storage_errors("writing", self._path):
-            db.own(_ADD_VERSION, (context.version, self._fingerprint(context.version)))
+            db.own(_ADD_VERSION, (context.version, fingerprint))
 
     def _written(self) -> int:
         """A 64-bit hash of the rows that the latest ``apply`` or ``migrate`` wrote, or 0 if there are none."""

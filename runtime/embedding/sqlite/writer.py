@@ -75,9 +75,11 @@ class Writer(Connection):
         self._children: dict[str, list[str]] = {}
         self._marks: dict[str, dropping.Excused] = {}
         self._altered: str | None = None
-        self._compares = compare
+        self.compares = compare
         self._context = ApplyContext(0, 0, 0)
         self.written = Written(self)
+        self.recorded: list[tuple[str, Any, bool]] = []
+        """The statements that a ``Recording`` has taken down in this loan."""
         try:
             TEMPORARY.claim(self, path.parent)
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
@@ -104,6 +106,11 @@ class Writer(Connection):
             raise self.failure
         if not self.in_transaction:
             self._control("BEGIN IMMEDIATE")
+
+    def discard(self) -> None:
+        """Roll the batch back, if one is open."""
+        if self.in_transaction:
+            self._control("ROLLBACK")
 
     def lend(self, context: ApplyContext, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         """Call ``function(*arguments)`` in the batch, and undo its changes if it raises."""
@@ -140,7 +147,7 @@ class Writer(Connection):
 
     def savepoint(self, name: str) -> Savepoint:
         self._control_within(f"SAVEPOINT {name}")
-        return Savepoint(name, self.row_sum, len(self._context._enqueued() or ()))
+        return Savepoint(name, self.row_sum, len(self._context._enqueued() or ()), len(self.recorded))
 
     def release(self, savepoint: Savepoint) -> None:
         self._control_within(f"RELEASE {savepoint.name}")
@@ -151,6 +158,7 @@ class Writer(Connection):
         self._control_within(f"ROLLBACK TO {savepoint.name}")
         self.row_sum = savepoint.written
         del (self._context._enqueued() or [])[savepoint.enqueued :]
+        del self.recorded[savepoint.recorded :]
 
     def _control_within(self, sql: str) -> None:
         if not self.is_lent:
@@ -253,7 +261,7 @@ class Writer(Connection):
                         timeless.guard(self)
         with self._unchecked():
             self._guard_rowids()
-            if self._compares and verb in ("CREATE", "DROP"):
+            if self.compares and verb in ("CREATE", "DROP"):
                 self.written.watch(created=True)
 
     def _drop(self, sql: str, run: Callable[[], object]) -> None:
@@ -277,7 +285,7 @@ class Writer(Connection):
         with self._unchecked():
             if drops_column:
                 timeless.unguard(self)
-            return self._compares and self.written.before_alter(table, drops_column=drops_column)
+            return self.compares and self.written.before_alter(table, drops_column=drops_column)
 
     def _table_of(self, sql: str) -> str | None:
         self._altered = None
