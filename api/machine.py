@@ -13,12 +13,16 @@ from .status import MachineVersion
 
 
 class AdmittedProgram(Struct):
-    """The program that all members have. With `votes`, a result waits until a majority has computed it."""
+    """The program that all members have. With `votes`, a result waits until a majority has computed it.
+
+    `apply_on` is `leader` if only the leader runs the program, and otherwise `all`.
+    """
 
     version: int
     sqlite: str
     rules: int
     votes: bool
+    apply_on: str = "all"
 
 
 class MemberProgram(Struct):
@@ -26,6 +30,7 @@ class MemberProgram(Struct):
 
     `difference` says why the member has given way, and `stalled` why it applies nothing or lags.
     `rewrite` is about the latest `machine.shrink`, once the member has reached it.
+    `apply_on` is what its program asks for, or empty if that is not known.
     """
 
     node: str
@@ -36,6 +41,7 @@ class MemberProgram(Struct):
     difference: str
     stalled: str
     rewrite: Rewrite | None = None
+    apply_on: str = ""
 
 
 class AbandonedEntry(Struct):

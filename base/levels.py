@@ -96,6 +96,8 @@ MANY_LEVEL = 8
 """One entry can cancel, resolve or discard many commands, and one can stop a whole selection of them."""
 REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
+RECORDED_LEVEL = 8
+"""Only the leader runs a ``SqliteMachine``'s program, if all members ask for that, and the entries hold its SQL."""
 
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 

@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 
 from ..api.members import Membership
 from ..api.method import to_wire
-from ..api.proposals.envelope import Delivery, decode_envelope, decode_version
+from ..api.proposals.envelope import Delivery, decode_envelope, decode_version, proposal_in
 from ..api.status import retention_text
 from ..base.errors import UnknownEntry
 from ..base.token import token_json
@@ -130,10 +130,10 @@ def _type_of(record: object) -> str:
 
 
 def _embedded(data: bytes) -> dict[str, Any]:
-    if (version := decode_version(data)) is not None:
+    if (version := decode_version(proposal := proposal_in(data))) is not None:
         return {"type": "machine-version", "version": version}
     content = {"type": "embedded", "data": json_or_text(data)}
-    if envelope := decode_envelope(data):
+    if envelope := decode_envelope(proposal):
         content |= {"id": envelope.operation_id or None, "kind": _kind_of(envelope.command)}
     if isinstance(envelope, Delivery):
         content["ending"] = {"id": envelope.operation_id, "effect": envelope.effect, "origin": envelope.origin or None}

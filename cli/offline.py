@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ..api.members import Membership
 from ..api.method import to_wire
-from ..api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope
+from ..api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope, proposal_in
 from ..base.errors import NotFound, SnapshotFailed, UnknownEntry
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
@@ -61,7 +61,7 @@ class ApplicationState:
         """A summary of the embedding application's stored state, or None if the node embeds no application."""
 
     def apply(self, entry: Entry) -> bytes:
-        if decode_envelope(entry.data) is not None:
+        if decode_envelope(proposal_in(entry.data)) is not None:
             raise UnknownEntry(
                 f"entry {entry.index} is for the application's own state machine, which only the application can "
                 "run; nothing was written",

@@ -285,9 +285,12 @@ class WiredNode:
         loop.observe(self.changes)
         if verdicts is not None:
             verdicts.start(older.cluster_entries if older else (), self.machine.take)
-        if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
+            self.service.append_proposals = verdicts.sequencer.propose
+        if verdicts and self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
             calls = self._admits, self.levels.require, self.effects.delivered
-            target.deliveries = Deliveries(loop, self.machine, self._writes.applier, *calls)
+            target.deliveries = Deliveries(
+                loop, verdicts.sequencer.propose_internal, self.machine, self._writes.applier, *calls
+            )
 
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()

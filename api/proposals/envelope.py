@@ -28,6 +28,11 @@ from ...outbox.state.enqueued import default_id
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _RESENT_HEAD = _HEAD + b"\x94"  # In msgpack, this byte begins an array of four.
+RECORDED_HEAD = _HEAD + b"\x9a"  # This one begins an array of ten.
+RECORDED_BYTES_MIN = 4500
+"""With this much room beside a proposal, an entry can at least say why that proposal has had no effect."""
+NOT_REPLAYED = "its SQL could not be replayed: "
+"""How the reason begins if an entry is abandoned, although its proposal has worked on the leader."""
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
 SNAPSHOT_MAGIC = b"fpm"
@@ -93,6 +98,28 @@ class Delivery(Envelope, frozen=True):
     ``VERDICTS_LEVEL``."""
 
 
+class Recorded(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
+    """A proposal or a migration together with what it did on the leader. It needs ``RECORDED_LEVEL``.
+
+    It counts only in ``term``, and only if the machine has applied ``base`` proposals and has ``version``.
+    """
+
+    proposal: bytes
+    """The entry that it would be if every node ran the program."""
+    term: int
+    base: int
+    version: int
+    time_ns: int
+    """That of its context."""
+    status: int
+    """``VOID`` if the leader has not run it, because its id was known."""
+    result: bytes
+    reason: str
+    script: bytes
+    """What it has written, in the machine's own format."""
+    enqueued: Sequence[Enqueued]
+
+
 class Status(IntEnum):
     APPLIED = 0
     REUSED = 1
@@ -107,6 +134,8 @@ class Status(IntEnum):
     """The machine rejected the command."""
     ABANDONED = 6
     """``apply`` raised, and the log records that no node applies the command."""
+    VOID = 7
+    """The entry does not count, as if it had not reached the log. Its caller is told to try again, and never this."""
 
 
 APPLIED, REJECTED = int(Status.APPLIED), int(Status.REJECTED)
@@ -135,6 +164,7 @@ _encoder = msgspec.msgpack.Encoder()
 _envelopes = msgspec.msgpack.Decoder(Envelope)
 _deliveries = msgspec.msgpack.Decoder(Delivery)
 _resent = msgspec.msgpack.Decoder(Resent)
+_recorded = msgspec.msgpack.Decoder(Recorded)
 _forwarded = msgspec.msgpack.Decoder(tuple[bytes, list[str]])
 _results = msgspec.msgpack.Decoder(ApplyResult)
 
@@ -145,8 +175,24 @@ def encode_envelope(envelope: Envelope) -> bytes:
     return _HEAD + _encoder.encode(envelope)
 
 
+def encode_recorded(recorded: Recorded) -> bytes:
+    return _HEAD + _encoder.encode(recorded)
+
+
+def decode_recorded(data: bytes) -> Recorded | None:
+    try:
+        return _recorded.decode(data[4:]) if data.startswith(RECORDED_HEAD) else None
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+def proposal_in(entry: bytes) -> bytes:
+    """The entry without what the leader has recorded."""
+    return recorded.proposal if (recorded := decode_recorded(entry)) else entry
+
+
 def decode_envelope(data: bytes) -> Envelope | None:
-    """Return None if ``data`` is not an envelope."""
+    """Return None if ``data`` is not an envelope. For a recorded entry, pass :func:`proposal_in` of it."""
     if data[:4] != _HEAD:
         return None
     try:

@@ -12,7 +12,7 @@ from ...base.errors import (
     ProposalRejected,
     ResultLost,
 )
-from .envelope import ApplyResult, Status
+from .envelope import NOT_REPLAYED, ApplyResult, Status
 
 IF_FORGOTTEN = "read the state before proposing it again, because its id may have been forgotten"
 """The next step if a try has an unknown outcome, and the id has expired before the next try."""
@@ -29,6 +29,11 @@ def error_for(applied: ApplyResult) -> FencepostError:
     """The error for any status but ``APPLIED``."""
     if applied.status == Status.RESULT_LOST:
         return ResultLost(f"applied at index {applied.index}, but {applied.reason}")
+    if applied.status == Status.ABANDONED and applied.reason.startswith(NOT_REPLAYED):
+        return ProposalAbandoned(
+            f"nothing was changed, because {applied.reason}",
+            next_step="propose it again, with the same id; if that fails too, correct the program",
+        )
     if applied.status == Status.ABANDONED:
         return ProposalAbandoned(
             f"nothing was changed, because apply raised {applied.reason}",

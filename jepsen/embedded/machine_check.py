@@ -97,6 +97,9 @@ def check_state_machine(
     For a :class:`DiskStateMachine`, ``make`` takes a path, and ``state`` takes a view and returns its data. That is
     optional for SQLite and for plain values. The check also covers batches, bookmarks, rejections, views, restarts, and
     kills between the lines of ``commit`` and ``restore``. It cannot tell whether ``sync`` survives a loss of power.
+
+    With ``apply_on="leader"``, the proposals are run as on a leader, and the checks replay what they have written.
+    So they need not be deterministic.
     """
     with tempfile.TemporaryDirectory(prefix="fencepost-check-") as folder:
         root = Path(folder)
@@ -109,6 +112,8 @@ def check_state_machine(
             )
         entries = _entries(first, commands or codecs_of(first)[0], list(examples), earlier or {})
         script = Script(make, entries, state, commands, results, is_on_disk)
+        if is_on_disk and first._on_leader:
+            script = on_disk.recorded(script, root)
         trace = partial(on_disk.trace if is_on_disk else in_memory.trace, script, root)
         expected = trace()
         script.compare(expected, trace(), "not deterministic: in a second run")

@@ -284,6 +284,8 @@ class Facts:
     stalled_nodes: Mapping[str, str] = field(default_factory=dict)
     """The reason why a member applies no entries, by node."""
     stranded: Stranded | None = None
+    unmet_switch: tuple[str, str] | None = None
+    """Why the cluster has not switched to ``apply_on="leader"`` although all members ask for it, and the remedy."""
     machine: MachineRecord = field(default_factory=MachineRecord)
     machine_version: int = 1
     history_conflicts: Mapping[str, str] = field(default_factory=dict)

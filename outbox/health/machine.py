@@ -17,7 +17,10 @@ AFTER_CHANGED_RESULT = (
     f"go back to the release that gave the first results (see {EXPLAIN_REPLAY}), or accept the new ones:  {_DISMISS}"
 )
 AFTER_OVERRULED = f"check that the cluster's rows are right, and correct them with proposals; then:  {_DISMISS}"
-AFTER_SPLIT = "make apply deterministic, then choose a state:  fencepost machine keep NODE --dry-run"
+AFTER_SPLIT = (
+    'give a SqliteMachine apply_on="leader", or make apply deterministic; then choose a state:  '
+    "fencepost machine keep NODE --dry-run"
+)
 
 
 def of_machine(facts: Facts) -> Iterator[Finding]:
@@ -35,6 +38,9 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
     if record.split:
         message = f"the replicas differ, and each goes on with its own state: {record.split}"
         yield found("split", message, AFTER_SPLIT)
+    if facts.unmet_switch is not None:
+        why, remedy = facts.unmet_switch
+        yield found("switch-waits", f'all members have apply_on="leader", but each still runs apply: {why}', remedy)
 
 
 def remedy_for_stall(facts: Facts) -> str:

@@ -168,6 +168,7 @@ class ClientAnswers(LoopObserver):
             return
         detail = self._leader_address(leader) if code == "NOT_LEADER" and leader else ""
         self.answer_all(keys, AnswerStatus.RETRY, code, detail)
+        self._turn_or_flush()
 
     def _refuse(self, connection: Connection, request_id: int, error: FencepostError) -> None:
         status = int(AnswerStatus.REFUSED)

@@ -21,6 +21,7 @@ from ...raft.node.budget import WorkQueue
 from ...raft.node.calls import request_failure
 from ...raft.node.loop import RaftLoop
 from ...raft.node.reads import LocalReads
+from ...raft.node.waiters.proposals import ProposalSink
 from ..requests import AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from ..state.backlog_limits import Limits
 from ..state.codec import (
@@ -111,6 +112,10 @@ class ClientService(ClientAnswers):
         self.receipts: WeakKeyDictionary[Connection, Mapping[str, bytes]] = WeakKeyDictionary()
         """For a relay's connection, the receipts of its commands by operation id. No client can send a receipt."""
         self.draining = False
+        self.append_proposals: Callable[[list[bytes], ProposalSink, list[Key]], None] = partial(
+            loop.propose, EntryKind.EMBEDDED
+        )
+        """A node that runs the application's machine may have to run the proposals first."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
 
@@ -308,7 +313,7 @@ class ClientService(ClientAnswers):
                 if not checked:
                     self._awaited_until = self._loop.now() + AWAITED_NS
             if keys:
-                self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
+                self.append_proposals(data, self._proposals, keys)
         if self._answers:
             self._turn_or_flush()
 

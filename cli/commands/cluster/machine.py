@@ -59,6 +59,10 @@ def _program_lines(body: MachineStatus) -> Iterator[str]:
         sqlite = f", SQLite {program.sqlite}" if program.sqlite else ""
         votes = "wait" if program.votes else "do not wait"
         yield f"admitted: version {program.version}{sqlite}, rules {program.rules}; results {votes} for votes"
+        if program.apply_on == "leader":
+            yield "apply runs on the leader only"
+        if others := [each.node for each in body.members if each.apply_on not in ("", program.apply_on)]:
+            yield f'the cluster still has apply_on="{program.apply_on}"; a switch is asked for by {", ".join(others)}'
     else:
         yield "admitted: no program yet"
     for node, reason in body.versions.held_back_by.items():
@@ -176,7 +180,8 @@ async def _migrated(client: Client, earlier: MachineStatus, version: int, limit_
     examples=("fencepost machine keep n2 --dry-run", "fencepost machine keep n2 --yes"),
     help="Make every other member discard its state, and take a copy of NODE's. This is for replicas that are split, "
     "or of which one has given way. What only the others have is lost, so choose with --dry-run: it says which tables "
-    "differ, and which node matches what callers were told. First release a program that is deterministic, or the "
+    "differ, and which node matches what callers were told. First release a program that is deterministic or has "
+    'apply_on="leader", or the '
     "replicas will differ again. Writes can pause until the copies have arrived.",
 )
 @click.argument("node")

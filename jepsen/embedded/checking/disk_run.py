@@ -14,9 +14,12 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Self, TypeVar
 
+from ....api.proposals.envelope import decode_recorded
 from ....base.errors import ConfigurationError
+from ....raft.core.options import Options
 from ....runtime.embedding.applying.applier import Orders, ProposalApplier, own_bytes
 from ....runtime.embedding.applying.program import RULES_VERSION
+from ....runtime.embedding.applying.trials import Trial, run_trial
 from ..factories import make_machine
 from .flat import Flat, flatten
 from .kills import Image, images_during, write_image
@@ -100,7 +103,6 @@ class DiskRun:
         commands, self._results = self._script.codecs(machine)
         self._adapter = ProposalApplier(machine, commands, self._results)
         self._adapter.rejects = False  # The check looks at the cause of a rejection.
-        self._adapter.orders = Orders(rules=RULES_VERSION)  # A new cluster admits the newest rules.
         with ExitStack() as stack:
             self._thread = _Thread()
             stack.callback(self._thread.stop)
@@ -120,7 +122,28 @@ class DiskRun:
 
     def step(self) -> Flat:
         self.position += 1
+        if recorded := decode_recorded(self._script.entries[self.position - 1]):
+            self._adapter.applied = recorded.base  # A node has this count from its snapshot and its log.
+        self._adapter.orders = Orders(rules=RULES_VERSION, on_leader=recorded is not None)
         return self._thread.call("apply()", partial(self._script.apply, self.position, self._adapter, self._results))
+
+    def record(self) -> bytes:
+        """Run the next entry as a leader does, and roll it back. Returns the entry that the leader would append."""
+        script, adapter, number = self._script, self._adapter, self.position + 1
+        limit, orders = Options().entry_bytes_max, Orders(rules=RULES_VERSION, on_leader=True)
+        trial = Trial([script.entries[number - 1]], number, 1, script.time_at(number), orders, limit, lambda: True)
+
+        def run_twice() -> bytes:
+            # A trial keeps only the text of an error, so a first run looks for the causes. A leader may repeat it too.
+            before, adapter.orders = (adapter.applied, adapter.version), Orders(rules=RULES_VERSION)
+            with self._machine._recording(limit):
+                script.apply(number, adapter, self._results)
+            (adapter.applied, adapter.version), adapter.rejects = before, True
+            [entry] = run_trial(adapter, self._machine, trial)
+            adapter.rejects = False
+            return entry
+
+        return self._thread.call("apply()", run_twice)
 
     def advance(self, position: int, *, commit: bool = True) -> None:
         while self.position < position:

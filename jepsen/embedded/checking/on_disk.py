@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -21,6 +22,16 @@ _INDEXES = (9, 10, 255, 256, 1 << 40)
 
 class _Interrupted(Exception):
     """Reading the chunks of a snapshot has failed."""
+
+
+def recorded(script: Script, root: Path) -> Script:
+    """The same script with the entries that a leader makes of it. All later runs replay those, as other nodes do."""
+    script = replace(script, entries=list(script.entries))
+    with DiskRun(script, root) as run:
+        for number in range(1, script.end + 1):
+            script.entries[number - 1] = run.record()
+            run.advance(number)
+    return script
 
 
 def trace(script: Script, root: Path) -> Trace:

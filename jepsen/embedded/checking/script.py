@@ -5,10 +5,11 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from ....api.proposals.codec import Codec
-from ....api.proposals.envelope import Status, decode_result, decode_version
+from ....api.proposals.envelope import Status, decode_result, decode_version, proposal_in
 from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....raft.core.entry import Entry, EntryKind
@@ -53,8 +54,16 @@ class Script:
         own = (self.commands, self.results) if self.commands and self.results else codecs_of(machine)
         return self.commands or own[0], self.results or own[1]
 
+    @cached_property
+    def _versions(self) -> list[int]:
+        """For each entry, the version to which it leads, or 0."""
+        return [decode_version(proposal_in(data)) or 0 for data in self.entries]
+
     def version_at(self, number: int) -> int:
-        return max((decode_version(data) or 1 for data in self.entries[:number]), default=1)
+        return max([1, *self._versions[:number]])
+
+    def time_at(self, number: int) -> int:
+        return _FIRST_TIME_NS + number * SECOND
 
     def name(self, number: int) -> str:
         return self._migration(number) or f"proposal {self._commands(number)}"
@@ -66,12 +75,12 @@ class Script:
         return number + 1 - self.version_at(number)
 
     def _migration(self, number: int) -> str:
-        version = number and decode_version(self.entries[number - 1])
+        version = number and self._versions[number - 1]
         return f"the migration to version {version}" if version else ""
 
     def apply(self, number: int, adapter: ProposalApplier[Any, Any], results: Codec[Any]) -> Flat:
         """Apply one entry, and return its result with what it has enqueued."""
-        entry = Entry(number, 1, EntryKind.EMBEDDED, _FIRST_TIME_NS + number * SECOND, self.entries[number - 1])
+        entry = Entry(number, 1, EntryKind.EMBEDDED, self.time_at(number), self.entries[number - 1])
         try:
             answer = adapter.apply(entry)
             if invalid := [each.error for each in adapter.enqueued if each.error]:
@@ -81,6 +90,8 @@ class Script:
                 return enqueued
             if (verdict := decode_result(answer)).status == Status.APPLIED:
                 return flatten(results.decode(verdict.result), "result") | enqueued
+            if verdict.status == Status.REJECTED:  # A leader has recorded that.
+                return {REJECTED: repr(verdict.reason)}
         except StateMachineFaulty:
             raise
         except Exception as raised:

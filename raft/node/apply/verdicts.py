@@ -15,7 +15,7 @@ LISTED_MAX = 10
 """How many abandoned commands the state lists. It counts the others."""
 
 
-class Admitted(Struct, frozen=True, tag="admitted"):
+class Admitted(Struct, frozen=True, tag="admitted", omit_defaults=True):
     """The program that all members have."""
 
     version: int
@@ -26,6 +26,8 @@ class Admitted(Struct, frozen=True, tag="admitted"):
     rules: int
     votes: bool
     """Whether later entries are applied only once their outcome is settled."""
+    on_leader: bool = False
+    """Whether only the leader runs the program. A later entry is void unless it has the form that fits this."""
 
 
 class Settled(Struct, frozen=True, tag="settled"):
@@ -112,6 +114,12 @@ class MachineRecord(Struct, frozen=True, omit_defaults=True):
     compared_index: int = 0
     """A scan has confirmed the copies from before this index."""
     shrink_index: int = 0
+    switch_index: int = 0
+    """The entry that has last changed ``on_leader``. The first ``Admitted`` does not count."""
+
+    @property
+    def on_leader(self) -> bool:
+        return self.admitted is not None and self.admitted.on_leader
 
 
 def record_after(record: MachineRecord, verdict: Verdict, entry: Entry) -> MachineRecord:
@@ -119,7 +127,8 @@ def record_after(record: MachineRecord, verdict: Verdict, entry: Entry) -> Machi
         case Settled():
             return replace(record, settled=max(record.settled, verdict.through))
         case Admitted():
-            return replace(record, admitted=verdict)
+            switches = record.admitted is not None and verdict.on_leader != record.on_leader
+            return replace(record, admitted=verdict, switch_index=entry.index if switches else record.switch_index)
         case Abandoned(version=0, error=""):
             return record
         case Abandoned(version=0):

@@ -1,7 +1,7 @@
 """Proposals that wait for their entries to be applied.
 
 A batch has consecutive indexes in one term. Each entry is reported once: ``applied``, ``lost`` (another entry was
-committed at its index) or ``unknown`` (this node can no longer tell).
+committed at its index, or it is void) or ``unknown`` (this node can no longer tell).
 """
 
 from __future__ import annotations
@@ -12,6 +12,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from ...core.entry import Entry
+
+
+class Void(bytes):
+    """The result of an entry that is committed and does not count, so that its proposal may be made again."""
 
 
 class ProposalSink(Protocol):
@@ -101,6 +105,13 @@ class Waiters:
 
     @staticmethod
     def _decide(batch: _Batch, keys: Sequence[Any], entries: list[Entry], results: list[Any]) -> None:
+        if Void in map(type, results):
+            for key, entry, result in zip(keys, entries, results, strict=True):
+                if type(result) is Void or entry.term != batch.term:
+                    batch.sink.lost([key])
+                else:
+                    batch.sink.applied([key], [entry], [result])
+            return
         if entries[-1].term == batch.term:
             # The last entry has the batch's term, so it is the batch's own. By log matching, so are the earlier ones.
             batch.sink.applied(keys, entries, results)

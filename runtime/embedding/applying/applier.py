@@ -9,16 +9,22 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from ....api.proposals.codec import Codec, decode_on_new_stack, decoder_of, dropped_fields, fields_of
 from ....api.proposals.envelope import (
     APPLIED,
+    NOT_REPLAYED,
+    RECORDED_HEAD,
     REJECTED,
     ApplyResult,
     Delivery,
     Envelope,
+    Recorded,
     Resent,
     Status,
     decode_envelope,
+    decode_recorded,
     decode_version,
     encode_names,
     encode_result,
@@ -33,6 +39,7 @@ from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
 from ....raft.node.apply.verdicts import Abandoned, Scan
+from ....raft.node.waiters.proposals import Void
 from ....storage.shortage import shortage_behind
 from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
@@ -66,6 +73,7 @@ _DIGEST = struct.Struct(">BQQQQ")
 
 WITHOUT_RESULT: Executed = (APPLIED, b"", "")
 SKIPPED: Executed = (int(Status.INVALID), b"", "")
+_VOID = Void(encode_result(ApplyResult(Status.VOID, 0, 0, False, b"", "")))
 
 
 class CannotApply(Exception):
@@ -101,6 +109,8 @@ class Orders(NamedTuple):
     """Whether an entry has enqueued nothing when the cluster first applied it."""
     knows_fields: bool = False
     """Whether this node's program has every field that the log admits."""
+    on_leader: bool = False
+    """Whether only the leader runs the program."""
 
 
 class ProposalApplier(Generic[C, R]):
@@ -137,6 +147,8 @@ class ProposalApplier(Generic[C, R]):
         """What has become of the last entry; None if it did not get as far as the machine, as a repeat does not."""
         self.had_id = False
         """Whether the last entry that got that far had an id."""
+        self._recorded: Recorded | None = None
+        """What the leader has recorded in the entry that is being applied."""
         self.feeds = Feeds()
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
@@ -207,10 +219,15 @@ class ProposalApplier(Generic[C, R]):
         self.enqueued, self.executed = (), None
         if not self._tracked_from:
             self._tracked_from = entry.index
-        envelope = decode_envelope(entry.data)
+        data = entry.data
+        recorded = self._recorded = decode_recorded(data) if data.startswith(RECORDED_HEAD) else None
+        envelope = decode_envelope(data := data if recorded is None else recorded.proposal)
+        if (recorded is not None or self.orders.on_leader) and envelope is not None and self._is_void(entry, envelope):
+            self._unapplied.append(entry.index)
+            return _VOID
         if type(envelope) is Delivery:
             return self._deliver(entry, envelope, recalled)
-        if envelope is not None and envelope.operation_id and (version := decode_version(entry.data)) is not None:
+        if envelope is not None and envelope.operation_id and (version := decode_version(data)) is not None:
             self._raise_version(entry, version, recalled)
             return b""
         if envelope is None or ((recalled or not self.orders.rules) and self._skips(entry, recalled)):
@@ -226,16 +243,56 @@ class ProposalApplier(Generic[C, R]):
         if known is not None:
             self._unapplied.append(entry.index)
             return encode_result(_result_of_repeat(known, digest))
-        if self.ids.is_expired(operation_id) or (
-            type(envelope) is Resent and self.ids.may_have_forgotten_after(envelope.after_index)
-        ):
+        if self.ids.forgotten_ns and self._has_expired(envelope):
             self._unapplied.append(entry.index)
             reason = f"operation id {operation_id!r} has expired: it may have been applied before"
             return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", reason))
         status, result, reason_or_ids = self._apply(entry, envelope, recalled)
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, reason_or_ids)
-        self.ids.remember(record, envelope.retention, keeps_ids=self.orders.rules > 0)
+        # If only the replay has failed, the fault may be the leader's, and the next one can do better.
+        if recorded is None or status != Status.ABANDONED or recorded.status == status:
+            self.ids.remember(record, envelope.retention, keeps_ids=self.orders.rules > 0)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, reason_or_ids))
+
+    def _has_expired(self, envelope: Envelope) -> bool:
+        return self.ids.is_expired(envelope.operation_id) or (
+            type(envelope) is Resent and self.ids.may_have_forgotten_after(envelope.after_index)
+        )
+
+    def _is_new(self, envelope: Envelope) -> bool:
+        """Whether this proposal would get as far as the machine, and not be answered from the ids."""
+        name = envelope.operation_id
+        if type(envelope) is Delivery:
+            return self.ids.endings.get(name) not in (DELIVERED, envelope.position)
+        if not name or envelope.retention is None:
+            return True
+        return self.ids.find(name) is None and not (self.ids.forgotten_ns and self._has_expired(envelope))
+
+    def _is_void(self, entry: Entry, envelope: Envelope) -> bool:
+        """What the leader has recorded counts only in its term, and only on the state that its trial has seen.
+
+        That covers a deposed leader, an earlier entry that was abandoned, and an id that has expired since the trial.
+        """
+        if (recorded := self._recorded) is None or not self.orders.on_leader:
+            return True
+        if (recorded.term, recorded.base, recorded.version) != (entry.term, self.applied, self.version):
+            return True
+        return recorded.status == Status.VOID and self._is_new(envelope)
+
+    def try_out(self, entry: Entry, seen: set[str]) -> Executed | None:
+        """Run the program for a trial. Returns None for an id that is known, or among those ``seen`` in the trial."""
+        self.enqueued, self._recorded = (), None
+        envelope = decode_envelope(entry.data)
+        if envelope is None or envelope.operation_id in seen or not self._is_new(envelope):
+            return None
+        if envelope.operation_id:
+            seen.add(envelope.operation_id)
+        if (version := decode_version(entry.data)) is None:
+            return self._execute(entry, envelope)
+        if version != self.version + 1:
+            return None
+        self._migrate(entry, version, is_first=True)
+        return WITHOUT_RESULT
 
     def _deliver(self, entry: Entry, ending: Delivery, recalled: Executed | None) -> bytes:
         endings, name = self.ids.endings, ending.operation_id
@@ -304,7 +361,9 @@ class ProposalApplier(Generic[C, R]):
             ) from error
         first = self.version + 1
         while self.version < version:
-            if recalled is None:
+            if recalled is None and self._recorded is not None:
+                self._replay(entry, self._recorded, version)
+            elif recalled is None:
                 self._migrate(entry, self.version + 1, is_first=self.version + 1 == first)
             self.version += 1
         self.executed = WITHOUT_RESULT
@@ -332,6 +391,8 @@ class ProposalApplier(Generic[C, R]):
         context = ApplyContext(entry.index, entry.term, entry.time_ns, version)
         if self.orders.rules < RULES_VERSION:  # Any other context, such as a test's, has the newest rules.
             context.__dict__["rules"] = self.orders.rules
+        if self.orders.on_leader:  # In a trial, the index may become that of another proposal's entry.
+            context.__dict__["origin"] = f"proposal-{entry.index}-{entry.time_ns:x}"
         return context
 
     def _take(self, enqueued: Sequence[Enqueued]) -> None:
@@ -341,12 +402,16 @@ class ProposalApplier(Generic[C, R]):
         orders = self.orders
         if recalled is None and (orders.abandoned or self.skip_entries or orders.rules > RULES_VERSION):
             recalled = self._verdict_on(entry)
-        executed = self.executed = recalled or self._execute(entry, envelope)
+        if recalled or self._recorded is None:
+            executed = self.executed = recalled or self._execute(entry, envelope)
+        else:
+            executed = self.executed = self._replay(entry, self._recorded)
         self.had_id = envelope.operation_id != ""
         if executed[0] == APPLIED or has_effect(executed):
             self.applied += 1
             return executed
         self._unapplied.append(entry.index)
+        self.rejected += executed[0] == REJECTED and not recalled
         if not self.on_disk:
             self._undone += [entry.index] if self._undone else [0, entry.index]
         return executed
@@ -374,7 +439,6 @@ class ProposalApplier(Generic[C, R]):
             if shortage_behind(error):  # Even an import needs a file. Other nodes may well apply the entry.
                 raise
             if self.rejects and isinstance(error, ProposalRejected):
-                self.rejected += 1
                 return REJECTED, b"", rejection_text(error)
             reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
             is_clean &= not isinstance(error, BatchLost)
@@ -395,6 +459,31 @@ class ProposalApplier(Generic[C, R]):
             reason = f"its result has {size} bytes; the limit is {RESULT_BYTES_MAX} bytes"
             return Status.RESULT_LOST, b"", reason
         return APPLIED, data, names
+
+    def _replay(self, entry: Entry, recorded: Recorded, version: int = 0) -> Executed:
+        """Do what the leader has recorded, without the program. ``version`` is that of a migration."""
+        index, executed = entry.index, (recorded.status, recorded.result, recorded.reason)
+        if recorded.status == Status.ABANDONED:  # The verdict makes it a finding, as if it had raised on every node.
+            reason = f"entry {index} has failed on the leader ({recorded.reason})"
+            raise CannotApply(reason, index, recorded.reason, version=version, is_clean=True)
+        if recorded.status == REJECTED:
+            return executed
+        context = ApplyContext(index, entry.term, recorded.time_ns, version or self.version)
+        context.__dict__["rules"] = self.orders.rules
+        try:
+            (self._machine._replay_migration if version else self._machine._replay)(context, recorded.script)
+        except self._disk_errors as error:
+            _name_entry(error, f"at entry {index}")
+            raise
+        except Exception as error:
+            if shortage_behind(error):
+                raise
+            why, is_clean = NOT_REPLAYED + short_text(error), not isinstance(error, BatchLost)
+            raise CannotApply(f"at entry {index}, {why}", index, why, version=version, is_clean=is_clean) from error
+        if not recorded.enqueued:
+            return executed
+        self.enqueued = [replace(each, index=index, time_ns=entry.time_ns) for each in recorded.enqueued]
+        return recorded.status, recorded.result, recorded.reason or encode_names(self.enqueued)
 
     def _warn_of_dropped_fields(self, entry: Entry, data: bytes, command: C) -> None:
         self._sample_at_ns = entry.time_ns + SAMPLE_EVERY_NS

@@ -33,7 +33,7 @@ from ....outbox.state.follow_ups import follow_up_id_of
 from ....outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ....outbox.state.record import TERMINAL
 from ....outbox.state.state import OutboxState
-from ....raft.core.entry import Entry, EntryKind
+from ....raft.core.entry import Entry
 from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import ProposalSink
 from ....resources.common.adapter import LocalFenceAdapter
@@ -59,6 +59,7 @@ class Deliveries:
     """Proposes endings on the node's loop. ``admits`` is the check that every proposal has to pass."""
 
     loop: RaftLoop
+    append: Callable[[Sequence[bytes], ProposalSink, Sequence[Any]], None]
     outbox: OutboxState
     machine: ProposalApplier[Any, Any]
     admits: Callable[[bytes], bool]
@@ -84,7 +85,7 @@ class Deliveries:
             else:
                 entries[attempt], forget = entry, []
         if entries:
-            self.loop.propose_internal(EntryKind.EMBEDDED, list(entries.values()), sink, list(entries))
+            self.append(list(entries.values()), sink, list(entries))
 
     def _finished(self) -> list[str]:
         names = list(self.machine.ids.endings)  # A machine on disk may be adding to them on its thread.

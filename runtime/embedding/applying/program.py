@@ -42,7 +42,7 @@ class Policy(NamedTuple):
     retention: Retention = Retention()
 
 
-class Abilities(msgspec.Struct, frozen=True):
+class Abilities(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a handshake says about a program, beside its version. The field names are part of the format."""
 
     build: str
@@ -51,6 +51,7 @@ class Abilities(msgspec.Struct, frozen=True):
     rules: int
     votes: bool
     holds_version: bool
+    on_leader: bool = False
 
 
 def decode_abilities(data: bytes) -> Abilities | None:
@@ -69,6 +70,12 @@ class Program:
         self.retention = policy.retention
         own = machine if isinstance(machine, DiskStateMachine) else DiskStateMachine
         self.undoes, self.compares, self.library = own._undoes, own._compares, own._library
+        self.on_leader = own._on_leader
+        if self.on_leader and policy.on_error == "stop":
+            raise ConfigurationError(
+                'with apply_on="leader", the log records that apply has raised, so stopping would save nothing',
+                next_step='leave out on_error="stop"',
+            )
         self.abandons = policy.on_error == "abandon" if policy.on_error else self.undoes
         self.votes = self.abandons or self.compares
         self._commands = commands
@@ -86,8 +93,8 @@ class Program:
         return Features(self._commands)
 
     def abilities(self) -> Abilities:
-        holds = self._policy.hold_version
-        return Abilities(self.build, self.features.known, self.library, RULES_VERSION, self.votes, holds)
+        wishes = self.votes, self._policy.hold_version, self.on_leader
+        return Abilities(self.build, self.features.known, self.library, RULES_VERSION, *wishes)
 
     def kind_of(self, proposal: bytes) -> str | None:
         """The kind of a checked proposal."""

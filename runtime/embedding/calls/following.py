@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from typing import Any, TypeVar
 
 from ....api.log import GetEntries
-from ....api.proposals.envelope import decode_envelope, decode_version
+from ....api.proposals.envelope import decode_envelope, decode_version, proposal_in
 from ....base.errors import NotFound
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.node.apply.staging import Phase
@@ -51,8 +51,8 @@ def _loads(loop: RaftLoop) -> bool:
 
 
 def _applied(machine: ProposalApplier[C, Any], entry: Entry) -> LogEntry[C] | None:
-    envelope = decode_envelope(entry.data) if entry.kind == EntryKind.EMBEDDED else None
-    if envelope is None or decode_version(entry.data) is not None:
+    proposal = proposal_in(entry.data) if entry.kind == EntryKind.EMBEDDED else b""
+    if (envelope := decode_envelope(proposal)) is None or decode_version(proposal) is not None:
         return None
     applied = machine.was_applied(entry.index, envelope)
     if applied is None:

@@ -11,7 +11,7 @@ from itertools import chain
 
 from ....api.cluster import TransferLeader
 from ....api.handlers.transfer import TransferCalls
-from ....api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope, unwrap
+from ....api.proposals.envelope import SNAPSHOT_MAGIC, decode_envelope, proposal_in, unwrap
 from ....base.errors import StateMachineMissing
 from ....raft.core.entry import Entry
 from ....raft.core.events import Role
@@ -24,7 +24,7 @@ class NoApplication(PlainLog):
     """Takes the place of the application's state machine in a node that has none."""
 
     def apply(self, entry: Entry) -> bytes:
-        if decode_envelope(entry.data) is not None:
+        if decode_envelope(proposal_in(entry.data)) is not None:
             raise _missing(f"entry {entry.index} is a proposal for")
         return super().apply(entry)
 
@@ -68,7 +68,7 @@ class ProposalGuard:
         if self.hands_over():  # Plain bytes too, because a client sends those until it is told of a machine.
             return False
         entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.
-        if decode_envelope(entry) is not None and not self._majority_has_machine():
+        if decode_envelope(proposal_in(entry)) is not None and not self._majority_has_machine():
             machines = self._machines()
             if lacking := [node for node in raft.configuration.members if machines.get(node) is False]:
                 raise StateMachineMissing(

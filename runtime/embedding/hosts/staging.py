@@ -20,6 +20,8 @@ from ....raft.node.observers import LoopObserver
 from ....storage.shortage import LINGER_S, PAUSE_S
 from ..applying.applier import CannotApply, Orders, short_text
 from ..applying.batches import Batch, Job
+from ..applying.trials import Trial, Tried
+from .disk.host import DiskHost
 from .interface import Clearance, MachineHost, Query, Site
 from .measures import MachineMeasures
 
@@ -47,6 +49,11 @@ class Staging(LoopObserver):
         """The entry that cannot be staged."""
         self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
         """The last scan that this node has made, and where the next one would begin."""
+        self.trial: Trial | None = None
+        """The trial that keeps the machine busy, since ``trial_began``."""
+        self.trial_began = 0
+        self.when_idle: Callable[[], None] = lambda: None
+        """Is called after each batch, when the next one has had its chance to begin."""
         self.measures = MachineMeasures()
         self._recent_ns = self._recent_entries = 0.0
         self._entries: list[Entry] = []
@@ -185,6 +192,28 @@ class Staging(LoopObserver):
             self._replaced("")
         self._look_at_damage()
         self.wake()
+        if not self._in_call:
+            self.when_idle()
+
+    def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
+        """The machine must not be busy. ``done`` is not called if the state is replaced or lost meanwhile."""
+        installs = self._installs
+
+        def tried(outcome: Tried) -> None:
+            self.trial = None
+            if installs != self._installs:
+                return
+            if outcome.lost_to is not None:
+                self._starve(outcome.lost_to)
+                return
+            self.busy = False
+            self._look_at_damage()
+            done(outcome)
+            self.wake()
+
+        assert isinstance(self.host, DiskHost)
+        self.busy, self.trial, self.trial_began = True, trial, self._loop.now()
+        self.host.try_out(trial, tried)
 
     def _starve(self, error: Exception) -> None:
         """The state may hold a part of the batch. It is rebuilt once files can be opened, and is busy until then."""

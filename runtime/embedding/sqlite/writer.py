@@ -107,6 +107,11 @@ class Writer(Connection):
         if not self.in_transaction:
             self._control("BEGIN IMMEDIATE")
 
+    @property
+    def is_recording(self) -> bool:
+        """Whether only this node runs the program at the moment."""
+        return "run" in vars(self)
+
     def discard(self) -> None:
         """Roll the batch back, if one is open."""
         if self.in_transaction:

@@ -88,10 +88,24 @@ class Checker(Part):
             scans=lookahead.scans,
             is_silent=self._known.silence_up_to(index + PIECE_ENTRIES),
             knows_fields=bool(admitted and admitted.features and self._features.issuperset(admitted.features)),
+            on_leader=bool(admitted and admitted.on_leader),
         )
         if is_usual:
             self._usual = admitted, orders
         return orders, last
+
+    def trial_orders(self) -> Orders:
+        """A trial's entries will follow all that the log has admitted, and no verdict is about them yet."""
+        orders, _ = self.orders(self._lookahead.read_index + 1)
+        return Orders(rules=orders.rules, knows_fields=orders.knows_fields, on_leader=True)
+
+    @property
+    def is_edited(self) -> bool:
+        """Whether another program may have written to the file, and no scan has compared its rows since."""
+        return self._edited_at > 0
+
+    def note_edit(self) -> None:
+        self._edited_at = self._loop.raft.log.last_index + 1
 
     def safe_index(self) -> int:
         # What the files hold is replayed from their bookmarks, which include the verdicts that they relied on.
@@ -124,7 +138,7 @@ class Checker(Part):
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         self._marks |= batch.marks
         if batch.is_edited:
-            self._edited_at = self._loop.raft.log.last_index + 1
+            self.note_edit()
         if not orders.rules and batch.results:
             self.skipped |= self._staging.applier.skipped_locally
         if orders.votes:
@@ -316,7 +330,7 @@ class Checker(Part):
             has_led=is_verified and self._loop.raft.log.term_at(self._verified) in standing.led_terms,
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             is_provisional=self.is_applied_alone(),
-            is_edited=self._edited_at > 0,
+            is_edited=self.is_edited,
         )
 
     def is_applied_alone(self) -> bool:

@@ -10,13 +10,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from ....api.handlers.levels import FeatureLevels
 from ....api.proposals.envelope import decode_envelope, encode_version, is_resent
 from ....api.status import MachineVersion
 from ....base.errors import Busy, CommandInvalid, FieldUnknown, NotLeader
-from ....base.levels import FIRST_LEVEL, MACHINES_LEVEL, VERDICTS_LEVEL
+from ....base.levels import FIRST_LEVEL, MACHINES_LEVEL, RECORDED_LEVEL, VERDICTS_LEVEL
 from ....base.logs import get_logger
-from ....raft.core.entry import Entry, EntryKind, Snapshot
+from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role
 from ....raft.node.apply.verdicts import Admitted
 from ....raft.node.waiters.proposals import ProposalSink
@@ -24,6 +26,7 @@ from ....storage.directory.identity import DataDirectory
 from ..applying.features import common
 from .parts import Part, Shared
 from .recorder import Recorder
+from .sequencer import Sequencer
 
 _LOG = get_logger("fencepost.node")
 _REMEDY = "upgrade every node before you use it"
@@ -31,9 +34,9 @@ HELD = "waits for `fencepost machine upgrade`"
 
 
 class ProgramGate(Part):
-    def __init__(self, shared: Shared, directory: DataDirectory, levels: FeatureLevels) -> None:
+    def __init__(self, shared: Shared, directory: DataDirectory, levels: FeatureLevels, sequencer: Sequencer) -> None:
         super().__init__(shared)
-        self._directory, self._levels = directory, levels
+        self._directory, self._levels, self._sequencer = directory, levels, sequencer
         self._program, self._peers = shared.staging.applier.program, shared.members.network.identities
         self._raising, self._recorder = _Raising(), Recorder(shared.loop, shared.lookahead)
         self._look_at = 0
@@ -95,6 +98,8 @@ class ProgramGate(Part):
             self._check_kind(proposal)
         if self._staging.version < self._program.version and self.is_rising():
             raise Busy("the state machine is being migrated")
+        if admitted is not None and self._program.on_leader != admitted.on_leader and self._switches(admitted):
+            raise Busy("the cluster is switching the node on which apply runs")
         return True
 
     def _is_settled_without_record(self) -> bool:
@@ -177,7 +182,11 @@ class ProgramGate(Part):
         features = [each.features for each in known]
         rules, votes = min(each.rules for each in known), all(each.votes for each in known)
         if earlier is None:
-            return Admitted(self.version, common(features), min(libraries), rules, votes)
+            # If the log has proposals, the switch is a record of its own, because that makes the nodes compact the log.
+            on_leader = all(each.on_leader for each in known) and self._levels.level >= RECORDED_LEVEL
+            on_leader &= not self._staging.last_proposal
+            return Admitted(self.version, common(features), min(libraries), rules, votes, on_leader)
+        on_leader = earlier.on_leader != self._switches(earlier)
         # A new kind or field may need the migration that has come with it.
         if not is_complete or self.common_version() > self.version:
             features.append(earlier.features)
@@ -186,8 +195,41 @@ class ProgramGate(Part):
             common(features),
             libraries.pop() if is_complete and len(libraries) == 1 else earlier.library,
             max(rules, earlier.rules) if is_complete else earlier.rules,
-            votes and (is_complete or earlier.votes),
+            on_leader or (votes and (is_complete or earlier.votes)),
+            on_leader,
         )
+
+    # -- where apply runs ---------------------------------------------------------------------------
+
+    def _all_ask_for(self, *, on_leader: bool) -> bool:
+        return all(each.on_leader == on_leader for each in self._members.known().values())
+
+    def _switches(self, admitted: Admitted, *, is_kept: bool = False) -> bool:
+        """Replicas that are split could not replay the leader's SQL, so they wait for ``machine keep``."""
+        if not self._all_ask_for(on_leader=not admitted.on_leader) or self._members.disconnected():
+            return False
+        is_whole = is_kept or not self._lookahead.record.split
+        return admitted.on_leader or (self._levels.level >= RECORDED_LEVEL and is_whole)
+
+    def after_keep(self) -> list[Admitted]:
+        """The switch directly follows the choice of a state. A proposal in between could split the replicas again."""
+        admitted = self._lookahead.record.admitted
+        if admitted is None or admitted.on_leader or not self._switches(admitted, is_kept=True):
+            return []
+        return [replace(admitted, votes=True, on_leader=True)]
+
+    def unmet_switch(self) -> tuple[str, str] | None:
+        """Why every node still runs ``apply`` although all ask that only the leader does, and the remedy."""
+        record, is_leader = self._lookahead.record, self._loop.raft.role is Role.LEADER
+        if record.on_leader or not is_leader or not self._all_ask_for(on_leader=True):
+            return None
+        if self._directory.level < RECORDED_LEVEL and not self._levels.rises_on_demand:
+            return f"the cluster's feature level is below {RECORDED_LEVEL}", "fencepost cluster upgrade"
+        if record.split:
+            return "the replicas are split", "fencepost machine keep NODE --dry-run"
+        if record.admitted is not None and (absent := ", ".join(sorted(self._members.disconnected()))):
+            return f"the switch waits for {absent}", f"start or remove {absent}"
+        return None
 
     # -- LoopObserver -------------------------------------------------------------------------------
 
@@ -214,7 +256,7 @@ class ProgramGate(Part):
             return
         self._raising.pending, self._look_at = True, 0
         entry = encode_version(self.version + 1 if admitted else self.common_version())
-        self._loop.propose_internal(EntryKind.EMBEDDED, (entry,), self._raising, (None,))
+        self._sequencer.propose_internal((entry,), self._raising, (None,))
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         self._store_version()

@@ -79,7 +79,9 @@ class MachineCalls:
         verdicts = self._leading()
         record, program, comparison = verdicts.lookahead.record, None, None
         if admitted := record.admitted:
-            program = AdmittedProgram(verdicts.gate.version, admitted.library, admitted.rules, admitted.votes)
+            program = AdmittedProgram(
+                verdicts.gate.version, admitted.library, admitted.rules, admitted.votes, _place(admitted.on_leader)
+            )
         if record.pass_ns:
             comparison = Comparison(record.pass_ns, record.scan is not None, record.compared_index == record.pass_index)
         parts = program, verdicts.gate.status(), self._members(verdicts), _findings(verdicts, self.reports())
@@ -136,6 +138,7 @@ class MachineCalls:
                 difference=reports[node].difference if node in reports else "",
                 stalled=stalls[node].reason if node in stalls else "",
                 rewrite=rewrites.get(node),
+                apply_on=_place(known[node].on_leader) if node in known else "",
             )
             for node in sorted({self.loop.raft.node_id, *members.others()})
         ]
@@ -200,7 +203,7 @@ class MachineCalls:
         if report and report.differs_at:
             loss = f"the state of {node} differs at entry {report.differs_at}, and may lack what was acknowledged since"
         kept = StateKept(node, [each for each in members if each != node], self._differences(verdicts), loss)
-        self._record(verdicts, [] if request.dry_run else [Keep(node)], call, kept)
+        self._record(verdicts, [] if request.dry_run else [Keep(node), *verdicts.gate.after_keep()], call, kept)
 
     @serves(ShrinkMachine)
     def shrink(self, request: ShrinkMachine, reply: Reply[ShrinkRequested]) -> None:
@@ -240,6 +243,10 @@ def _findings(verdicts: Verdicts, reports: Sequence[NodeFacts]) -> MachineFindin
     changed = {each.node: each.changed_result for each in reports if each.changed_result}
     overruled = {each.node: each.overruled for each in reports if each.overruled}
     return MachineFindings(abandoned, record.abandoned_count, migration, record.split, changed, overruled)
+
+
+def _place(on_leader: bool) -> str:
+    return "leader" if on_leader else "all"
 
 
 def _unknown() -> FencepostError:

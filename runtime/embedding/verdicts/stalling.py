@@ -14,7 +14,7 @@ A node that only lags reports that too. As the leader, it hands over to a voter 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from ....api.cluster import TransferLeader
@@ -29,21 +29,30 @@ from ...peer_reports import PeerReports
 from ..applying.applier import CannotApply
 from ..hosts.lag import LAG_TIMEOUTS
 from .decide import is_majority
+from .messages import Report
 from .parts import Part, Shared
+from .sequencer import Sequencer
 
 _LOG = get_logger("fencepost.node")
 
 REPORT_LIFE_TIMEOUTS = 3
 """A report counts for this many election timeouts. Without a leader, a node's loop may rest for two."""
 REWRITE_LAG_NS = 60 * SECOND
-"""For how long a leader that rewrites its file may lag before it hands over. Its disk may be hanging."""
+"""For how long a leader that rewrites its file or runs a trial may lag before it hands over. It may be hanging."""
 
 
 class StallWatch(Part):
     def __init__(
-        self, shared: Shared, survives: Callable[[CannotApply], bool], transfers: TransferCalls, randomness: Randomness
+        self,
+        shared: Shared,
+        survives: Callable[[CannotApply], bool],
+        transfers: TransferCalls,
+        randomness: Randomness,
+        sequencer: Sequencer,
+        votes: Callable[[], Mapping[str, Report]],
     ) -> None:
         super().__init__(shared)
+        self._sequencer, self._votes = sequencer, votes
         loop, self._network = shared.loop, shared.members.network
         self._survives, self._transfers, self._randomness = survives, transfers, randomness
         self._logged = ""
@@ -67,7 +76,7 @@ class StallWatch(Part):
 
     def _trouble(self) -> str:
         phase, reason = self._loop.applier.condition
-        return "" if phase is Phase.LOADING else reason
+        return "" if phase is Phase.LOADING else reason or self._sequencer.trouble
 
     def reports(self) -> dict[str, Stalled]:
         """The members that are stalled or lag, including this node."""
@@ -106,15 +115,22 @@ class StallWatch(Part):
         if now >= self._report_at:
             self._report_at = now + loop.raft.options.heartbeat_interval
             self._tell(self.reports()[loop.raft.node_id])
-        rewrite = self._staging.host.rewrite
-        if rewrite and rewrite.state == "running" and not reason and now < self._excused_until:
-            # An operator has asked for this pause, and the others have it too. Catching up then takes a moment.
+        if not reason and self._is_excused(now):  # Catching up afterwards takes a moment.
             self._untroubled_at = now + LAG_TIMEOUTS * loop.raft.options.election_timeout
         # By this time, a member that lags for the same reason, such as a long migration, has said so.
         has_lagged = now >= self._untroubled_at + loop.raft.options.election_timeout
-        cannot_lead = reason or has_lagged or loop.applier.last_applied < loop.raft.term_start_index
+        cannot_lead = (
+            reason or has_lagged or self._sequencer.trouble or loop.applier.last_applied < loop.raft.term_start_index
+        )
         if loop.raft.role is Role.LEADER and cannot_lead and now >= self._hand_over_at:
             self._hand_over(now)
+
+    def _is_excused(self, now: int) -> bool:
+        """Whether the next leader would lag too, because it also rewrites its file, or would repeat the trial."""
+        rewrite, trial = self._staging.host.rewrite, self._staging.trial
+        if trial is not None and trial.migration:  # Otherwise a long one would never end.
+            return True
+        return bool(trial or (rewrite and rewrite.state == "running")) and now < self._excused_until
 
     def _tell(self, report: Stalled) -> None:
         for peer in filter(self._network.identities.machine_versions.get, self._peers()):
@@ -126,6 +142,8 @@ class StallWatch(Part):
     def _hand_over(self, now: int) -> None:
         raft, stalled = self._loop.raft, self.reports()
         heard = [peer for peer in raft.voting_peers if raft.progress[peer].heard]
+        if self._sequencer.is_on:  # A node with an edited file would run nothing either.
+            heard = [peer for peer in heard if not ((vote := self._votes().get(peer)) and vote.is_edited)]
         if able := [peer for peer in heard if peer not in stalled and not raft.waits_for_copy(peer)]:
             self._hand_over_at = now + raft.options.election_timeout
             # Choose by chance, so that a voter that cannot take over is not chosen for ever.

@@ -28,6 +28,7 @@ from .members import Members
 from .messages import Outcomes, Report, report_in
 from .parts import Shared
 from .scans import Scans
+from .sequencer import Sequencer
 from .stalling import StallWatch
 from .standing import StandingFile
 
@@ -39,7 +40,8 @@ _RECORD_POLL_S = 0.005
 class Verdicts:
     """Every node reads the verdicts in its log (``lookahead``), and compares its outcomes with them (``checker``).
 
-    The leader also makes the verdicts (``decider``), and admits the proposals (``gate``).
+    The leader also makes the verdicts (``decider``), admits the proposals (``gate``), and appends them
+    (``sequencer``).
     """
 
     def __init__(
@@ -59,17 +61,18 @@ class Verdicts:
         shared = Shared(loop, staging, self.lookahead, self.members, file)
         checker = self.checker = Checker(shared, self._own_vote, self._reports)
         self.decider: Decider = Decider(shared, checker)
-        self.gate = ProgramGate(shared, site.directory, levels)
-        self.stalls = StallWatch(shared, checker.survives, transfers, randomness)
+        self.sequencer = Sequencer(shared, checker)
+        self.gate = ProgramGate(shared, site.directory, levels, self.sequencer)
+        self.stalls = StallWatch(shared, checker.survives, transfers, randomness, self.sequencer, self._reports)
         self.compares = program.compares
         loop.listen(MachineMessage, self._heard)
         loop.listen(Stalled, self.stalls.heard)
-        for observer in (checker, self.decider, self.gate, self.stalls):
+        for observer in (checker, self.decider, self.gate, self.sequencer, self.stalls):
             loop.observe(observer)
         if program.compares:
             loop.observe(Scans(shared, self.decider))
         if staging.keeps_files or program.abandons:
-            loop.observe(LagWatch(loop, site.directory.shortage))
+            loop.observe(LagWatch(loop, staging, site.directory.shortage))
 
     def _heard(self, peer: str, message: MachineMessage) -> None:
         if message.is_report:
@@ -81,6 +84,8 @@ class Verdicts:
         """Whether the leader may append this proposal now. Raises like :meth:`ProgramGate.admits`."""
         if self.decider.rejoining.holds:
             raise Busy("most voters are taking a copy of the state")
+        if trouble := self.sequencer.trouble:
+            raise Busy(f"the leader is stalled: {trouble}")
         return self.gate.admits(proposal)
 
     def _own_vote(self) -> None:

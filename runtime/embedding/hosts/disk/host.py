@@ -23,6 +23,7 @@ from .....storage.shortage import is_exhausted
 from ...applying.batches import Batch, Job
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import Head, Position, read_head
+from ...applying.trials import Trial, Tried
 from ..interface import Query, Site
 from .bookmarks import Home
 from .intake import Intake
@@ -112,6 +113,9 @@ class DiskHost:
 
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None:
         self._run(*self._room.paced(partial(self.state.apply_batch, job), done))
+
+    def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
+        self._run(partial(self.state.try_out, trial), done)
 
     def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
         self._run(partial(self.state.verify, ends), done)

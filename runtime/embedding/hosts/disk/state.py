@@ -21,6 +21,7 @@ from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
 from ...applying.marks import NOT_EXECUTED, Marks, mark_of, mark_of_scan, without_result
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
+from ...applying.trials import Trial, Tried, run_trial
 from ...protocols import DiskStateMachine
 from .bookmarks import (
     Bookmark,
@@ -230,6 +231,18 @@ class DiskState(Generic[C, R]):
                     raise
                 return Batch(job.entries[0].index - 1, lost_to=error)
         return Batch(job.entries[0].index - 1)
+
+    def try_out(self, trial: Trial) -> Tried:
+        if self.damage is None and self.stored == self.position:
+            try:
+                with self._noticing_damage():
+                    entries = run_trial(self.applier, self._machine, trial)
+                    return Tried(entries, self._comparing._notice_edit())
+            except Exception as error:
+                if not self._doubts.excuse(error):
+                    raise
+                return Tried(lost_to=error)
+        return Tried()
 
     def _apply_batch(self, job: Job) -> Batch:
         self._executed, self._last = {}, None
