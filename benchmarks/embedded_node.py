@@ -73,9 +73,13 @@ def count_puts(db: sqlite3.Connection) -> int:
     return int(db.execute("SELECT total(puts) FROM store").fetchone()[0])
 
 
-def store(path: Path, apply: Callable[..., None] = put, **options: bool) -> SqliteMachine[Any, None]:
+def store(path: Path, apply: Callable[..., None] = put, **options: Any) -> SqliteMachine[Any, None]:
     schema = "CREATE TABLE store (key TEXT PRIMARY KEY, value BLOB, puts INTEGER)"
     return SqliteMachine(path, schema=schema, apply=apply, **options)
+
+
+def mode_of(variants: list[str]) -> dict[str, Any]:
+    return {"apply_on": "leader"} if "once" in variants else {}
 
 
 def settings_of(name: str, own: str, others: dict[str, str], folder: Path) -> NodeSettings:
@@ -97,7 +101,9 @@ async def serve_register(settings: NodeSettings) -> None:
 
 
 async def serve_store(variants: list[str], settings: NodeSettings) -> None:
-    """The variants are "spread" keys, "ids", "uncompared" rows, "unchecked" outcomes, and "raising" commands."""
+    """The variants are "spread" keys, "ids", "uncompared" rows, "unchecked" outcomes, "raising" commands, and "once"
+    for ``apply_on="leader"``.
+    """
 
     def write() -> Awaitable[object]:
         return node.propose((next(keys), VALUE), id=f"request-{next(writes)}-{settings.node_id}" if has_ids else None)
@@ -123,11 +129,24 @@ async def serve_store(variants: list[str], settings: NodeSettings) -> None:
     elif "uncompared" in variants:
         node = Node(settings, store(path, compare=False))
     else:
-        node = Node(settings, store(path, put_or_raise if raising else put))
+        node = Node(settings, store(path, put_or_raise if raising else put, **mode_of(variants)))
     async with node:
         await obey(
             node, count_puts, write=write_among_bad_commands if raising else write, read=partial(read, node, get)
         )
+
+
+async def serve_shop(variants: list[str], settings: NodeSettings) -> None:
+    from benchmarks import shop
+
+    def write() -> Awaitable[object]:
+        number = next(writes)
+        return node.propose(shop.basket(number), id=f"order-{number}-{settings.node_id}")
+
+    writes = itertools.count(1)
+    machine = SqliteMachine(f"{settings.data_dir}.db", schema=shop.SCHEMA, apply=shop.order, **mode_of(variants))
+    async with Node(settings, machine) as node:
+        await obey(node, shop.count_orders, write=write)
 
 
 async def serve_log(variants: list[str], settings: NodeSettings) -> None:
@@ -264,6 +283,8 @@ def main() -> None:
         asyncio.run(serve_register(settings))
     elif system.startswith("sqlite"):
         asyncio.run(serve_store(system.split("-")[1:], settings))
+    elif system.startswith("shop"):
+        asyncio.run(serve_shop(system.split("-")[1:], settings))
     elif system.startswith("log"):
         asyncio.run(serve_log(system.split("-")[1:], settings))
     elif system.startswith("effect-"):

@@ -1,6 +1,7 @@
 """Puts and linearizable reads of a key-value store on ``SqliteMachine``, beside etcd.
 
-    python -m benchmarks.store [--costs] [--rounds 3] [--seconds 2] [--callers 64] [--beside CHECKOUT] [--json FILE]
+    python -m benchmarks.store [--costs | --once | --beside CHECKOUT] [--rounds 3] [--seconds 2] [--callers 64]
+                               [--json FILE]
 
 The method is that of benchmarks.embedded: three processes each, values of 200 bytes, every write synced to the log, and
 a count of the acknowledged puts on every node afterwards. The store is called from inside a node's process, on
@@ -14,6 +15,9 @@ With --costs, the store is measured against itself, and etcd is not needed. Its 
 divided by those with ``compare=False``, which hash nothing, and by those with ``on_error="stop"`` too, which need no
 votes. Its puts while every hundredth command raises are divided by those while none does. A command that raises does
 not count as a put.
+
+With --once, the rate with ``apply_on="leader"`` is divided by that of the default mode. Both get puts to random keys,
+and orders through SQLAlchemy's ORM (benchmarks/shop.py), all with ids.
 """
 
 from __future__ import annotations
@@ -36,29 +40,23 @@ ROWS = {
     "spread": ("sqlite-spread", ["write"]),
     "spread, ids": ("sqlite-spread-ids", ["write"]),
 }
-COSTS = {
+Pairs = dict[str, tuple[str, str]]
+"""Each feature with the system that has it, and the one that does not. In this order, the two run close together."""
+COSTS: Pairs = {
+    "1 % raising, one key": ("sqlite-raising", "sqlite"),
     "hashes, one key": ("sqlite", "sqlite-uncompared"),
     "hashes and votes, one key": ("sqlite", "sqlite-unchecked"),
     "hashes and votes, spread": ("sqlite-spread", "sqlite-spread-unchecked"),
-    "1 % raising, one key": ("sqlite-raising", "sqlite"),
 }
-"""Each cost with the system that pays it, and the one that does not."""
+ONCE: Pairs = {"once, puts": ("sqlite-spread-ids-once", "sqlite-spread-ids"), "once, orders": ("shop-once", "shop")}
 
 
-async def run_costs(callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
-    # In this order, the two systems of each pair run close together.
-    systems = (
-        "sqlite-raising",
-        "sqlite-uncompared",
-        "sqlite",
-        "sqlite-unchecked",
-        "sqlite-spread",
-        "sqlite-spread-unchecked",
-    )
+async def run_pairs(pairs: Pairs, callers: int, seconds: float, rounds: int) -> list[dict[str, Any]]:
+    systems = dict.fromkeys(system for pair in pairs.values() for system in pair)
     contenders = {system: partial(measure_library, system, ["write"], callers, seconds) for system in systems}
     samples, rows = await alternate(contenders, rounds), []
-    print(f"{machine()}\nthree nodes each, {callers} callers, puts a second")
-    for cost, pair in COSTS.items():
+    print(f"{machine()}\nthree nodes each, {callers} callers, proposals a second")
+    for cost, pair in pairs.items():
         for role in ROLES:
             paying, free = ([rates["write", role] for rates in samples[system]] for system in pair)
             ratios = spread([own / other for own, other in zip(paying, free, strict=True)], ".2f")
@@ -91,17 +89,19 @@ async def run(callers: int, seconds: float, rounds: int, beside: Path | None = N
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     modes = parser.add_mutually_exclusive_group()
-    modes.add_argument("--costs", action="store_true", help="measure what comparing and raising commands cost")
+    pairs: dict[str, Any] = {"action": "store_const", "dest": "pairs"}
+    modes.add_argument("--costs", const=COSTS, **pairs, help="measure what comparing and raising commands cost")
+    modes.add_argument("--once", const=ONCE, **pairs, help="measure running apply on the leader only")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--callers", type=int, default=64, help="each has one operation outstanding")
     modes.add_argument("--beside", type=checkout, metavar="CHECKOUT", help=BESIDE_HELP)
     parser.add_argument("--json", type=Path, help="write the figures to this file as well")
     arguments = parser.parse_args()
-    if not arguments.costs and etcd.missing():
+    if not arguments.pairs and etcd.missing():
         print("Nothing is measured without etcd. To have it:  " + "  &&  ".join(etcd.missing()))
         return
-    measure = run_costs if arguments.costs else partial(run, beside=arguments.beside)
+    measure = partial(run_pairs, arguments.pairs) if arguments.pairs else partial(run, beside=arguments.beside)
     rows = asyncio.run(measure(arguments.callers, arguments.seconds, arguments.rounds))
     if arguments.json:
         report = {"machine": machine(), "callers": arguments.callers, "rows": rows}

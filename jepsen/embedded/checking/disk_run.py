@@ -19,7 +19,7 @@ from ....base.errors import ConfigurationError
 from ....raft.core.options import Options
 from ....runtime.embedding.applying.applier import Orders, ProposalApplier, own_bytes
 from ....runtime.embedding.applying.program import RULES_VERSION
-from ....runtime.embedding.applying.trials import Trial, run_trial
+from ....runtime.embedding.applying.trials import TOO_LARGE, Trial, run_trial
 from ..factories import make_machine
 from .flat import Flat, flatten
 from .kills import Image, images_during, write_image
@@ -141,6 +141,8 @@ class DiskRun:
             (adapter.applied, adapter.version), adapter.rejects = before, True
             [entry] = run_trial(adapter, self._machine, trial)
             adapter.rejects = False
+            if (recorded := decode_recorded(entry)) and recorded.reason.startswith(TOO_LARGE):
+                raise StateMachineFaulty(f"{script.name(number)} cannot be recorded, because {recorded.reason}")
             return entry
 
         return self._thread.call("apply()", run_twice)

@@ -13,6 +13,8 @@ from .batches import BATCH_RESULT_BYTES
 
 _LOG = get_logger("fencepost.embedding")
 
+TOO_LARGE = "its entry is too large"
+"""How the reason begins if a proposal is refused for that."""
 _NOT_RUN: Executed = (int(Status.VOID), b"", "")
 
 
@@ -75,7 +77,7 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Any, trial: Trial) ->
 
 def _too_large(head: tuple[bytes, int, int, int, int], size: int, trial: Trial) -> Recorded:
     reason = (
-        f"with its SQL, result and commands, its entry has {size} bytes; the limit is {trial.entry_bytes_max} bytes, "
-        "so divide it"
+        f"{TOO_LARGE}: with its SQL, result and commands it has {size} bytes, "
+        f"and the limit is {trial.entry_bytes_max} bytes; divide it"
     )
     return Recorded(*head, int(Status.ABANDONED) if trial.migration else REJECTED, b"", reason, b"", ())

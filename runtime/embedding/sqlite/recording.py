@@ -21,7 +21,7 @@ _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 _MAY_WRITE = re.compile("UPDATE|DELETE", re.IGNORECASE)
 _EXECUTE = sqlite3.Cursor.execute
 _OTHER_ROWS = (
-    "its SQL writes other rows than it did on the leader; write only through db and its cursors, "
+    "it has written other rows than on the leader; write only through db and its cursors, "
     "and keep the functions of on_connect deterministic"
 )
 

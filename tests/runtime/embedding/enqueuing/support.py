@@ -20,7 +20,11 @@ from fencepost.testing import Cluster
 from ....waiting import eventually_async
 from ..upgrades import Journal
 
-both = pytest.mark.parametrize("on_disk", [False, pytest.param(True, marks=pytest.mark.slow)])
+on_every_node = pytest.mark.parametrize("on_disk", [False, pytest.param(True, marks=pytest.mark.slow)])
+both = pytest.mark.parametrize(
+    "on_disk", [False, *(pytest.param(each, marks=pytest.mark.slow) for each in (True, "leader"))]
+)
+"""In memory, on disk, and on disk with ``apply_on="leader"``."""
 
 
 @dataclass
@@ -93,7 +97,11 @@ class Shop:
         def apply(db, context: ApplyContext, change: Change) -> None:
             act(context, change, lambda line: db.execute("INSERT INTO lines VALUES (?)", [json.dumps(line)]))
 
-        return SqliteMachine(path, schema="CREATE TABLE lines (line)", apply=apply) if self.on_disk else InMemory()
+        return self.database(path, apply) if self.on_disk else InMemory()
+
+    def database(self, path, apply):
+        apply_on = "leader" if self.on_disk == "leader" else "all"
+        return SqliteMachine(path, schema="CREATE TABLE lines (line)", apply=apply, apply_on=apply_on)
 
     @asynccontextmanager
     async def running(self, nodes=3, **options):

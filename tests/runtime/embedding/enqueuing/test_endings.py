@@ -27,7 +27,7 @@ from fencepost.testing import Cluster
 
 from ....waiting import eventually_async
 from ..disk.support import simulated
-from .support import Cancel, Pay, Payout, Settled, Shop, both
+from .support import Cancel, Pay, Payout, Settled, Shop, both, on_every_node
 
 pytestmark = pytest.mark.slow
 
@@ -118,7 +118,7 @@ async def test_an_ending_that_the_machine_does_not_take_keeps_its_place_until_th
         assert await shop.endings() == [["a", "failed", "nobody"], ["a", "succeeded", "nobody"]]
 
 
-@both
+@on_every_node
 @simulated
 async def test_a_skipped_ending_fails_and_can_be_redriven(on_disk):
     async with (shop := Shop(on_disk)).running(1, on_error="stop") as cluster:

@@ -10,7 +10,7 @@ from fencepost import ApplyContext, Command, CommandInvalid, ConfigurationError,
 from fencepost.testing import StateMachineFaulty, check_state_machine, enqueued
 
 from ..disk.support import simulated
-from .support import Cancel, Pay, Payout, Shop, both
+from .support import Cancel, Pay, Payout, Shop, on_every_node
 
 
 def test_a_context_lists_what_apply_has_enqueued():
@@ -23,7 +23,7 @@ def test_a_context_lists_what_apply_has_enqueued():
         enqueued(context)
 
 
-@both
+@on_every_node
 def test_the_check_compares_what_is_enqueued(on_disk):
     shop, numbers = Shop(on_disk), itertools.count()
     check_state_machine(shop.machine, [Pay("ann"), Cancel("a")], other_processes=False)

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost import ApplyContext, ConfigurationError, Outbox, SqliteMachine, enqueue_cancel
+from fencepost import ApplyContext, ConfigurationError, Outbox, enqueue_cancel
 from fencepost.api.cluster import UpgradeCluster
 from fencepost.api.handlers.levels import FeatureLevels
 from fencepost.cli.root import fencepost
@@ -66,7 +66,7 @@ class Seats(Shop):
         def apply(db, context: ApplyContext, change: Hold | Cancel | Expire) -> None:
             act(context, change, lambda line: db.execute("INSERT INTO lines VALUES (?)", [json.dumps(line)]))
 
-        return SqliteMachine(path, schema="CREATE TABLE lines (line)", apply=apply) if self.on_disk else InMemory()
+        return self.database(path, apply) if self.on_disk else InMemory()
 
     @asynccontextmanager
     async def quietly(self, nodes=3, **options):
@@ -101,7 +101,9 @@ async def test_a_timer_arrives_when_it_is_due_unless_it_is_cancelled(on_disk):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_arrived", "on_disk"), [(False, False), (True, True)])
+@pytest.mark.parametrize(
+    ("has_arrived", "on_disk"), [(False, False), (True, True), (False, "leader"), (True, "leader")]
+)
 @pytest.mark.parametrize("cancels", ["never", "before", "after"])
 @simulated
 async def test_a_timer_that_is_on_its_way_at_a_failover_arrives_once(on_disk, has_arrived, cancels, monkeypatch):
