@@ -98,6 +98,8 @@ REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
 RECORDED_LEVEL = 8
 """Only the leader runs a ``SqliteMachine``'s program, if all members ask for that, and the entries hold its SQL."""
+NEWER_RULES_LEVEL = 8
+"""The log can admit rules for ``apply`` above version 2. Release 0.7.0 could not apply the entries under those."""
 
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 

@@ -443,7 +443,11 @@ LIMITS = {
             "It is discarded",
         ),
         ("runtime.embedding.sqlite.rewriting:SPARE_BYTES", "Room that a rewrite leaves free", "The old file stays"),
-        ("runtime.embedding.verdicts.stalling:REWRITE_LAG_NS", "Lag of a leader that rewrites", "It hands over"),
+        (
+            "runtime.embedding.verdicts.stalling:REWRITE_LAG_NS",
+            "Lag of a leader that rewrites or runs `apply` alone",
+            "It hands over",
+        ),
         ("runtime.embedding.hosts.lag:LAG_TIMEOUTS", "Election timeouts that a machine may lag", "Not ready"),
         (
             "runtime.embedding.verdicts.decider:PATIENCE_TIMEOUTS",

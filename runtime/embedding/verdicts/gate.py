@@ -16,7 +16,7 @@ from ....api.handlers.levels import FeatureLevels
 from ....api.proposals.envelope import decode_envelope, encode_version, is_resent
 from ....api.status import MachineVersion
 from ....base.errors import Busy, CommandInvalid, FieldUnknown, NotLeader
-from ....base.levels import FIRST_LEVEL, MACHINES_LEVEL, RECORDED_LEVEL, VERDICTS_LEVEL
+from ....base.levels import FIRST_LEVEL, MACHINES_LEVEL, NEWER_RULES_LEVEL, RECORDED_LEVEL, VERDICTS_LEVEL
 from ....base.logs import get_logger
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import Role
@@ -181,6 +181,8 @@ class ProgramGate(Part):
         is_complete = not self._members.disconnected()
         features = [each.features for each in known]
         rules, votes = min(each.rules for each in known), all(each.votes for each in known)
+        if self._levels.level < NEWER_RULES_LEVEL:  # Until the level rises, the members may go back to their release.
+            rules = min(rules, 2)
         if earlier is None:
             # If the log has proposals, the switch is a record of its own, because that makes the nodes compact the log.
             on_leader = all(each.on_leader for each in known) and self._levels.level >= RECORDED_LEVEL

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec import msgpack
 
+from fencepost.api.proposals.envelope import Recorded, decode_recorded, encode_recorded, proposal_in
 from fencepost.outbox.state.codec import Enqueued
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply import verdicts
@@ -24,11 +25,15 @@ from fencepost.storage.statefiles import write_state
 from fencepost.transport.wire.codec import decode_body
 
 from ..disk.support import pass_time, simulated
+from ..sqlite.support import CONTEXT, batch, opened
 from .support import Stores, corrected
 
 RECORDS = {
     '{"type":"admitted","version":2,"features":[4,9],"library":"3.40.1","rules":1,"votes":true}': verdicts.Admitted(
         2, (4, 9), "3.40.1", 1, True
+    ),
+    '{"type":"admitted","version":1,"features":[],"library":"","rules":3,"votes":true,"on_leader":true}': (
+        verdicts.Admitted(1, (), "", 3, True, True)
     ),
     '{"type":"settled","after":5,"through":7,"marks":"gQIB","build":"b","firm":true}': verdicts.Settled(
         5, 7, pack(5, {6: 0, 7: 1}), "b", True
@@ -57,6 +62,18 @@ def test_a_report_has_the_fields_of_release_0_7_0():
     assert report_in(decode_body(39, msgpack.encode(fields)).fields) == report
     fields[5:7] = False, False  # The marks behind the applied index are then no votes.
     assert report_in(fields) == report._replace(marks={}, is_provisional=True)
+
+
+def test_a_recorded_entry(tmp_path):
+    proposal, enqueued = b"fpe\x01\x93\xa0\xc0\xc4\x01p", Enqueued(7, 0, 2, 5, "id", "bank", "pay")
+    script = msgpack.encode([[["INSERT INTO t VALUES (?, ?)", [1, b"a"], False], [0, [1, None], True]], 0, b""])
+    commands = [[7, 0, 2, 5, "id", "bank", "pay", "", b"", 0, 0, {}, "", False]]
+    data = b"fpe\x01" + msgpack.encode([proposal, 2, 3, 4, 5, 0, b"r", "", script, commands])
+    recorded = Recorded(proposal, 2, 3, 4, 5, 0, b"r", "", script, [enqueued])
+    assert (encode_recorded(recorded), decode_recorded(data), proposal_in(data)) == (data, recorded, proposal)
+    with opened(tmp_path / "db", compare=False) as machine:
+        machine._replay(CONTEXT, script)
+        assert batch(machine, "SELECT * FROM t") == [[(1, b"a")]]
 
 
 def test_marks():
