@@ -17,10 +17,13 @@ AFTER_CHANGED_RESULT = (
     f"go back to the release that gave the first results (see {EXPLAIN_REPLAY}), or accept the new ones:  {_DISMISS}"
 )
 AFTER_OVERRULED = f"check that the cluster's rows are right, and correct them with proposals; then:  {_DISMISS}"
-AFTER_SPLIT = (
-    'give a SqliteMachine apply_on="leader", or make apply deterministic; then choose a state:  '
-    "fencepost machine keep NODE --dry-run"
-)
+
+
+def after_split(*, on_leader: bool) -> str:
+    cure = 'give the SqliteMachine apply_on="leader", or make apply deterministic'
+    if on_leader:
+        cure = "keep the functions of on_connect deterministic, and let nothing else write to the databases"
+    return f"{cure}; then choose a state:  fencepost machine keep NODE --dry-run"
 
 
 def of_machine(facts: Facts) -> Iterator[Finding]:
@@ -37,7 +40,7 @@ def of_machine(facts: Facts) -> Iterator[Finding]:
         yield found("migration-failed", message, AFTER_FAILED_MIGRATION)
     if record.split:
         message = f"the replicas differ, and each goes on with its own state: {record.split}"
-        yield found("split", message, AFTER_SPLIT)
+        yield found("split", message, after_split(on_leader=record.on_leader))
     if facts.unmet_switch is not None:
         why, remedy = facts.unmet_switch
         yield found("switch-waits", f'all members have apply_on="leader", but each still runs apply: {why}', remedy)

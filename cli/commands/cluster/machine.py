@@ -22,7 +22,7 @@ from ....api.machine import (
 from ....api.method import R, Request, to_wire
 from ....base.errors import CheckFailed, NoEndpoint, NoLeader
 from ....base.levels import VERDICTS_LEVEL
-from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, AFTER_OVERRULED, AFTER_SPLIT
+from ....outbox.health.machine import AFTER_CHANGED_RESULT, AFTER_FAILED_MIGRATION, AFTER_OVERRULED, after_split
 from ....transport.client.api import Client
 from ...app import Session, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from .member import refusal_text, refused_members
@@ -107,7 +107,7 @@ def _remedies(body: MachineStatus) -> Iterator[str]:
         yield AFTER_FAILED_MIGRATION
     if body.findings.split:
         yield from body.differences
-        yield AFTER_SPLIT
+        yield after_split(on_leader=body.admitted is not None and body.admitted.apply_on == "leader")
     if body.findings.overruled:
         yield AFTER_OVERRULED
     if body.findings.changed_results:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from ....base.errors import NotLeader, StateMismatch
+from ....base.units import SECOND
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import KnownCommitted, StateWanted
@@ -207,6 +208,7 @@ class Staging(LoopObserver):
                 self._starve(outcome.lost_to)
                 return
             self.busy = False
+            self.measures.batches.observe((self._loop.now() - self.trial_began) / SECOND)
             self._look_at_damage()
             done(outcome)
             self.wake()

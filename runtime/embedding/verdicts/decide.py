@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from ....api.proposals.envelope import NOT_REPLAYED
 from ....raft.core.configuration import Configuration
 from ....raft.core.quorum import VoteResult, quorum_value, vote_result
 from ....raft.node.apply.verdicts import Abandoned, Scan, Split
@@ -139,10 +140,16 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
         shown or camps,
         key=lambda camp: (-len(camp), all(each.is_edited for each in camp.values()), tally.leader not in camp),
     )
-    verdict: Settle | Split = Settle(_outcomes(tally, _reference(index, winners), index, firm=False), False, ())
+    verdict: Settle | Split | Abandoned = Settle(
+        _outcomes(tally, _reference(index, winners), index, firm=False), False, ()
+    )
     if len(camps) > 1 and tally.same_build and answered.issuperset({*configuration.voters, *configuration.outgoing}):
         sides = " and on ".join(sorted(", ".join(sorted(side)) for side in (*camps, failed) if side))
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
+    # But what a sound voter cannot replay is not acknowledged without a majority, unless that may have happened.
+    sound = [each for node, each in failed.items() if node not in unverified and not each.is_edited]
+    if not shown and (refusing := [each for each in sound if each.failure.error.startswith(NOT_REPLAYED)]):
+        verdict = _abandoned(refusing)
     # An absent voter is awaited only for the first tie, so that a program that always differs keeps running.
     missing = outstanding | silent.difference(tally.slow)
     return Wait(index, missing, verdict, is_tie=True) if missing or unverified else verdict

@@ -12,7 +12,7 @@ from ....raft.node.apply.verdicts import Abandoned, Settled, Split, Verdict
 from ...peer_reports import PeerReports
 from ..applying.marks import Marks, behind, pack
 from .checker import Checker
-from .decide import Decision, Settle, Tally, Wait, decide, split_for
+from .decide import Decision, Settle, Tally, Wait, decide, is_majority, split_for
 from .messages import Failure, Outcomes, Report
 from .parts import Part, Shared
 from .recorder import Recorder
@@ -44,6 +44,8 @@ class Decider(Part):
 
     def _begin(self) -> None:
         self.rejoining = Rejoining(self._loop, self._members)
+        self.lacks_voters = False
+        """Whether too few voters have a state and keep up, so that a minority would have to settle the next entry."""
         self._decided = 0
         """Every entry up to this index has its outcome. The log's records follow a moment later."""
         self._unrecorded: list[Outcomes] = []
@@ -249,6 +251,9 @@ class Decider(Part):
         if not self._may_decide():
             return
         self.rejoining.look(reports := self.reports(), self._staging.last_proposal)
+        out = {node for node, each in reports.items() if not each.able} | self._slow
+        able = {*self._members.voters()}.difference(out, self._members.disconnected())
+        self.lacks_voters = bool(out) and not is_majority(self._loop.raft.configuration, able)
         if split := split_for(reports, self._members.voters(), lookahead.record.split_index):
             self._record(split)
         elif skipped := [index for index in self._checker.skipped if index not in lookahead.abandoned]:

@@ -32,7 +32,7 @@ from ....base.levels import VERDICTS_LEVEL
 from ....base.replies import Reply
 from ....base.units import SECOND
 from ....outbox.health.facts import NodeFacts
-from ....outbox.health.machine import AFTER_SPLIT
+from ....outbox.health.machine import after_split
 from ....raft.core.entry import Entry, EntryKind
 from ....raft.core.events import Refused
 from ....raft.core.level import UpgradeRefused
@@ -162,9 +162,10 @@ class MachineCalls:
             indexes.append(split_index)
         elif found.split and not indexes:
             why = "; ".join(self._differences(verdicts))
+            remedy = after_split(on_leader=verdicts.lookahead.record.on_leader)
             raise WrongState(
                 f"no majority is known to have the same rows and all that was acknowledged: {why}",
-                next_step=f"wait for a scan that is under way; or {AFTER_SPLIT}",
+                next_step=f"wait for a scan that is under way; or {remedy}",
             )
         elif found.split:  # Dismissing a later finding ends the split too, so it is recorded again.
             found, again = replace(found, split=""), [Split(found.split)]

@@ -84,6 +84,8 @@ class Verdicts:
         """Whether the leader may append this proposal now. Raises like :meth:`ProgramGate.admits`."""
         if self.decider.rejoining.holds:
             raise Busy("most voters are taking a copy of the state")
+        if self.decider.lacks_voters and self.sequencer.is_on:
+            raise Busy("too few voters could replay the proposal now; see fencepost machine status")
         if trouble := self.sequencer.trouble:
             raise Busy(f"the leader is stalled: {trouble}")
         return self.gate.admits(proposal)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.api.proposals.envelope import NOT_REPLAYED
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.node.apply.verdicts import Abandoned, Scan, Split
 from fencepost.runtime.embedding.applying.marks import as_told, mark_of, without_result
@@ -14,6 +15,7 @@ X, Y = mark_of(True, 1, b"", ()), mark_of(True, 2, b"", ())
 X_WITH_MORE = mark_of(True, 1, b"more", ())
 BLANK = Report(10, 10, 10, {}, 10, is_verified=True)
 FAILED = BLANK._replace(failure=Failure(11, 0, "KeyError: 1", abandons=True))
+NOT_REPLAYING = BLANK._replace(failure=Failure(11, 0, NOT_REPLAYED + "rows", abandons=True))
 STOPPED = BLANK._replace(failure=Failure(11, 0, "KeyError: 1"), able=False)
 SKIPS = BLANK._replace(failure=Failure(11, abandons=True), able=False)
 SKIPPED_EARLIER = SKIPS._replace(failure=Failure(7, abandons=True))
@@ -70,6 +72,10 @@ def words(decision):
         ((has(X), has(Y)), "split"),
         ((has(X), has(Y), FAILED), "split"),
         ((has(X), FAILED), "record x weakly"),
+        ((has(X), NOT_REPLAYING), "abandon"),
+        ((has(X), NOT_REPLAYING, DOWN), "wait, or else abandon"),
+        ((has(X), NOT_REPLAYING._replace(is_edited=True)), "record x weakly"),
+        ((has(X), NOT_REPLAYING._replace(is_verified=False)), "wait, or else record x weakly"),
         ((has(X), has(without_result(X_WITH_MORE)), DOWN), "tell x"),
         ((has(X), has(Y), has(X_WITH_MORE)), "split"),
         ((has(X), has(X), has(Y), has(Y), BLANK), "wait, or else record x weakly"),
@@ -169,3 +175,7 @@ def test_the_leader_goes_on_with_the_smallest_majority(reports, needed):
 )
 def test_nodes_that_have_given_way_go_on_only_if_every_voter_has(other, splits):
     assert bool(split_for({"a": has(differs_at=21), "b": other}, "ab", split_index=20)) == splits
+
+
+def test_a_replay_that_fails_does_not_take_back_what_an_earlier_leader_may_have_shown():
+    assert verdict(NOT_REPLAYING, has(X), DOWN, term_start=12) == "wait, or else record x weakly"

@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 
 from fencepost import (
     ApplyContext,
+    Busy,
     CommandInvalid,
     ConfigurationError,
     ProposalAbandoned,
@@ -270,6 +271,56 @@ async def test_the_queue_of_a_slow_leader_is_bounded():
             await pass_time(0.005)
             assert len(sequencer._queue) < 20
         assert len({each.result[0] for each in await asyncio.gather(*asked)}) == 100
+
+
+def shouting(db, context: ApplyContext, item: str) -> tuple[int, str]:
+    db.execute("INSERT INTO idle VALUES (shout(?))", [item])
+    return 0, ""
+
+
+@pytest.mark.parametrize("down", [[], ["n3"]])
+@simulated
+async def test_what_only_the_leader_can_replay_is_never_acknowledged(down):
+    async with Leaders() as fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.deploy(
+            fleet.release(shouting, on_connect=lambda db: db.create_function("shout", 1, str.upper)), "n1"
+        )
+        await fleet.transfer_leadership("n1")
+        await fleet.stop(*down)
+        # The leader gives way, so the caller tries again, and the next leader has the earlier release.
+        assert (await fleet.nodes["n2"].propose("milk", id="a", timeout_s=60)).result[0] == 1
+        await fleet.copied("n1")
+        assert "no such function: shout" in (await fleet.findings())["abandoned"]
+        assert (await fleet.stocks(), len(await fleet.notes())) == ({"tea": 1, "milk": 1}, 2)
+
+
+@simulated
+async def test_a_leader_takes_no_proposals_while_no_majority_could_replay_them():
+    async with Leaders() as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.stop("n3")
+        resume = fleet.delay("n2", 60)
+        await fleet.nodes["n1"].propose("tea")
+        await pass_time(1)
+        with pytest.raises(Busy, match="too few voters"):
+            await fleet.nodes["n1"].propose("milk", timeout_s=5)
+        resume()
+        await fleet.nodes["n1"].propose("milk", timeout_s=120)
+        assert RUNS == ["tea", "milk"]
+
+
+@simulated
+async def test_an_edited_follower_loses_a_tie():
+    async with Leaders() as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("tea")
+        await pass_time(5)
+        await fleet.stop("n3")
+        fleet.alter("n2", "UPDATE stock SET count = 100")
+        assert (await fleet.nodes["n1"].propose("tea")).result[0] == 2
+        await fleet.copied("n2")
+        assert await fleet.stocks() == {"tea": 2}
 
 
 # -- damage -----------------------------------------------------------------------------------------
