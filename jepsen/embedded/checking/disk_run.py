@@ -29,6 +29,8 @@ T = TypeVar("T")
 
 CALL_TIMEOUT_S = 30.0
 """After this time a call counts as blocked, for example by a lock that an open view holds."""
+_BESIDE_MIGRATION = b"\xff\x00beside a migration"
+"""The bookmark of a batch that ends only because a migration is alone in its own. The checks do not see it."""
 
 
 class _Thread:
@@ -106,7 +108,8 @@ class DiskRun:
         with ExitStack() as stack:
             self._thread = _Thread()
             stack.callback(self._thread.stop)
-            self.bookmarks = self._thread.call("open()", lambda: list(map(own_bytes, machine.open())))
+            stored = self._thread.call("open()", lambda: list(map(own_bytes, machine.open())))
+            self.bookmarks = [each for each in stored if each != _BESIDE_MIGRATION]
             stack.enter_context(self._thread.ending_with("close()", machine.close))
             self._opened = stack.pop_all()
         self._move_to(self._committed)
@@ -121,6 +124,8 @@ class DiskRun:
         self._adapter.version = self._script.version_at(position)
 
     def step(self) -> Flat:
+        if self._committed < self.position == self._script.batch_start(self.position + 1):
+            self._write("commit()", partial(self._machine.commit, self.position, _BESIDE_MIGRATION, 1))
         self.position += 1
         if recorded := decode_recorded(self._script.entries[self.position - 1]):
             self._adapter.applied = recorded.base  # A node has this count from its snapshot and its log.

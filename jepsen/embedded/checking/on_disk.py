@@ -51,6 +51,8 @@ def check(script: Script, root: Path, expected: Trace) -> None:
     """The simplest case runs first, so that the error names the most basic fault."""
     checks, points = _Checks(script, root, expected), script.points
     cuts = sorted({points[(len(points) - 1) * n // BATCHES] for n in range(BATCHES + 1)})
+    spans = {(max(first, script.batch_start(last)), last) for first, last in pairwise(cuts)}
+    spans |= {(number - 1, number) for number in script.migrations[-BATCHES:]}
     with _fault("a rejected proposal leaves a trace"):
         checks.rejections()
     with _fault("the state depends on where batches end"):
@@ -72,7 +74,7 @@ def check(script: Script, root: Path, expected: Trace) -> None:
     }
     for fault, case in cases.items():
         with _fault(fault):
-            for first, last in pairwise(cuts):
+            for first, last in sorted(spans):
                 case(first, last)
 
 

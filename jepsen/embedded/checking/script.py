@@ -62,6 +62,14 @@ class Script:
     def version_at(self, number: int) -> int:
         return max([1, *self._versions[:number]])
 
+    @cached_property
+    def migrations(self) -> list[int]:
+        return [number for number, version in enumerate(self._versions, 1) if version]
+
+    def batch_start(self, number: int) -> int:
+        """The entry after which the longest batch begins that can end with this one. A migration is alone."""
+        return max([0, *(min(each, number - 1) for each in self.migrations if each <= number)])
+
     def time_at(self, number: int) -> int:
         return _FIRST_TIME_NS + number * SECOND
 
