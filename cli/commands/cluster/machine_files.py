@@ -11,10 +11,11 @@ from typing import Any
 
 import click
 
-from ....base.errors import CheckFailed, SnapshotExists
+from ....base.errors import CheckFailed, ConfigurationError, SnapshotExists
 from ....base.settings import parse_name
 from ....base.token import FIRST_INCARNATION
 from ....raft.core.configuration import Configuration
+from ....runtime.embedding.sqlite.pragmas import Pragmas, as_argument, parse
 from ....runtime.embedding.sqlite.statements import fingerprint
 from ....runtime.embedding.sqlite.transfer.backups import check_target, export, extract
 from ....runtime.embedding.sqlite.transfer.importing import Import, first_contents, first_label
@@ -50,6 +51,12 @@ from .snapshot import SAVE_TIMEOUT_S, load_on_connect, on_connect_option, open_s
 @click.option("--node", metavar="ID", help="The node whose directory this is.")
 @click.option("--nodes", metavar="ID=HOST:PORT,…", help="All voters and their peer addresses. Default: only this node.")
 @click.option("--schema", metavar="FILE", type=PATH, help="Write the program's schema here, also in a dry run.")
+@click.option(
+    "--pragma",
+    metavar="NAME=VALUE",
+    multiple=True,
+    help="A pragma of the program's SqliteMachine, such as foreign_keys=off. Repeat it for each.",
+)
 @on_connect_option
 @incarnation_option
 @click.option(
@@ -59,17 +66,18 @@ from .snapshot import SAVE_TIMEOUT_S, load_on_connect, on_connect_option, open_s
 def import_(session: Session, file: Path, directory: Path | None, dry_run: bool, **options: Any) -> None:
     session.log_to_stderr("warning")
     configuration = None if dry_run else _founders(directory, options)
+    pragmas = _parse_pragmas(options["pragma"])
     hook, original = load_on_connect(options["on_connect"]), Original(file)
     with ExitStack() as stack:
         new = None if directory is None or dry_run else stack.enter_context(NewDirectory(directory))
-        found = Import(original, hook, (lambda size: new.work_folder()) if new else _elsewhere(stack))
+        found = Import(original, hook, (lambda size: new.work_folder()) if new else _elsewhere(stack), pragmas)
         body: dict[str, Any] = {"file": str(file), "sha256": found.digest, "schema": found.schema}
         body |= {"findings": _listed(session, found.findings), "dry_run": dry_run, "directory": None, "next": []}
         if refusal := _refusal(found, file, force=options["force"]):
             session.render.show_text("MachineImport", body, ())
             raise refusal
         if options["schema"]:
-            _write_schema(options["schema"], found.schema)
+            _write_schema(options["schema"], found)
         if new is None or configuration is None:
             session.render.show_text("MachineImport", body, [f"{file} can be imported; no cluster was founded"])
             return
@@ -82,7 +90,7 @@ def import_(session: Session, file: Path, directory: Path | None, dry_run: bool,
             cluster_id=options["cluster_id"],
             incarnation=options["incarnation"] or FIRST_INCARNATION + 1,
             node_id=options["node"],
-            origin=import_origin(found.digest),
+            origin=import_origin(found.origin),
             read_state=lambda contents: read_contents(contents, label.last_index),
         )
     identity = made.identity
@@ -90,7 +98,20 @@ def import_(session: Session, file: Path, directory: Path | None, dry_run: bool,
     body |= {"directory": str(made.path), "cluster_id": identity.cluster_id, "node": identity.node_id}
     body |= {"incarnation": identity.incarnation, "next": others}
     line = f"imported {file} into {directory}, for node {identity.node_id} of cluster {identity.cluster_id}"
-    session.render.show_text("MachineImport", body, [line, *_next_steps(file, others, identity.incarnation, options)])
+    steps = _next_steps(file, others, identity.incarnation, found.pragmas, options)
+    session.render.show_text("MachineImport", body, [line, *steps])
+
+
+def _parse_pragmas(given: tuple[str, ...]) -> Pragmas:
+    pragmas: dict[str, bool] = {}
+    for name, _, value in (each.partition("=") for words in given for each in words.split(",")):
+        try:
+            [(name, is_on)] = parse({name: value}).items()
+        except ConfigurationError as error:
+            raise UsageProblem(f"--pragma: {error.message}; nothing was written", next_step=error.next_step) from error
+        if pragmas.setdefault(name, is_on) != is_on:
+            raise UsageProblem(f"--pragma: {name} is both on and off; nothing was written")
+    return pragmas
 
 
 def _founders(directory: Path | None, options: dict[str, Any]) -> Configuration:
@@ -133,11 +154,12 @@ def _refusal(found: Import, file: Path, *, force: bool) -> CheckFailed | None:
     return None
 
 
-def _write_schema(path: Path, schema: str) -> None:
+def _write_schema(path: Path, found: Import) -> None:
+    accepted = fingerprint(found.schema), fingerprint(found.reworded)
     with working(f"writing {path}", path.absolute().parent):
         if not path.exists():
-            path.write_bytes(schema.encode())
-        elif not path.is_file() or fingerprint(path.read_bytes().decode(errors="replace")) != fingerprint(schema):
+            path.write_bytes(found.schema.encode())
+        elif not path.is_file() or fingerprint(path.read_bytes().decode(errors="replace")) not in accepted:
             raise SnapshotExists(f"{path} holds something else; nothing was written", next_step="name another file")
 
 
@@ -145,22 +167,30 @@ def _command(file: Path, node: str, options: dict[str, Any]) -> str:
     words = [f"./{file}" if str(file).startswith("-") else str(file), f"DIR-of-{node}", "--node", node]
     for name in ("cluster_id", "nodes", "on_connect", "incarnation"):
         words += [f"--{name.replace('_', '-')}", str(options[name])] if options[name] else []
+    words += _pragma_words(options)
     return shlex.join(["fencepost", "machine", "import", *words, *["--force"] * options["force"]])
 
 
-def _next_steps(file: Path, others: list[str], incarnation: int, options: dict[str, Any]) -> list[str]:
+def _pragma_words(options: dict[str, Any]) -> list[str]:
+    return [word for each in options["pragma"] for word in ("--pragma", each)]
+
+
+def _next_steps(
+    file: Path, others: list[str], incarnation: int, pragmas: Pragmas, options: dict[str, Any]
+) -> list[str]:
     if others:
         lines = ["Make the others from the same file:", *(f"  {line}" for line in others)]
     else:
         lines = [f"{options['node']} is the only member. To begin with several, give every import the same --nodes."]
     if not (schema := options["schema"]):
         schema = "schema.sql"
-        words = [str(file), "--dry-run", "--schema", schema, *["--force"] * options["force"]]
+        words = [str(file), "--dry-run", "--schema", schema, *_pragma_words(options), *["--force"] * options["force"]]
         words += ["--on-connect", options["on_connect"]] if options["on_connect"] else []
         lines += ["Write the schema:", f"  fencepost machine import {shlex.join(words)}"]
     return [
         *lines,
         f"Start your program with bootstrap=False. Give its SqliteMachine a new path, and {schema} as the schema.",
+        *[f"Give it {as_argument(pragmas)} too."] * bool(pragmas),
         f"A node that you add later needs join=True and incarnation={incarnation}.",
     ]
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from ....api.proposals.envelope import decode_version, proposal_in
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, EntryKind
 from .applier import CannotApply, Orders, ProposalApplier
@@ -68,12 +69,17 @@ def run_batch(
     """
     size, version, until_look, add_result = 0, applier.version, stride, batch.results.append
     applier.orders, votes, scans, marks = job.orders, job.orders.votes, job.orders.scans, batch.marks
+    isolates_migration = applier.on_disk and job.orders.rules >= 3 and version < applier.program.version
     for entry in job.entries:
         if entry.kind != _EMBEDDED:
             if votes and entry.index in scans:
                 marks[entry.index] = 0
                 scan(entry)
             continue
+        is_alone = isolates_migration and decode_version(proposal_in(entry.data)) is not None
+        if is_alone and batch.results:
+            batch.last_index = entry.index - 1
+            return
         try:
             add_result(result := apply(entry))
         except CannotApply as failure:
@@ -89,7 +95,7 @@ def run_batch(
         if applier.version != version:
             version = batch.versions[entry.index] = applier.version
         until_look = until_look - 1 or stride
-        if size > BATCH_RESULT_BYTES or (until_look == stride and not job.has_time()):
+        if is_alone or size > BATCH_RESULT_BYTES or (until_look == stride and not job.has_time()):
             batch.last_index = entry.index
             return
 

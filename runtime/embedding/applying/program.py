@@ -24,12 +24,13 @@ KINDS_BYTES_MAX = 8 << 10
 """The most that the names of the kinds may add to a handshake. If they are longer, none is announced."""
 
 
-RULES_VERSION = 2
+RULES_VERSION = 3
 """The version of our own rules about what ``apply`` may do, and what then happens. Raise it with any change of them.
 
 An entry is applied under the rules that the log has admitted before it. They are 0 before feature level 7.
 Version 2 changes ``SqliteMachine``: ``'now'`` is the entry's time, every insert has a ``lastrowid``, ``REGEXP`` exists,
-and a table can be dropped before those that refer to it.
+and a table can be dropped before those that refer to it. Version 3 allows deferred foreign keys. It also gives each
+migration of a machine on disk a batch of its own, in which a ``SqliteMachine`` turns foreign keys off.
 """
 
 

@@ -220,12 +220,15 @@ class Connection(sqlite3.Connection):
         return self._checked.get(sql) or self._check(sql)
 
     def _check(self, sql: str) -> str:
-        if (verb := checked_verb(sql)) in ROW_VERBS:
+        if (verb := self._checked_verb(sql)) in ROW_VERBS:
             verb = self._checked[sql] = _HIDES_INSERTS if verb != "SELECT" and hides_inserts(sql) else verb
             self._checked_characters += len(sql)
             if self._checked_characters > CHECKED_CHARACTERS_MAX:
                 self._checked, self._checked_characters = {}, 0
         return verb
+
+    def _checked_verb(self, sql: str) -> str:
+        return checked_verb(sql)
 
     def _forget_rowid(self) -> bool:
         """Returns whether SQLite's last rowid is now ``NO_ROWID``."""

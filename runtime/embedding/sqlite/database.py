@@ -20,6 +20,7 @@ from . import files
 from .connection import LOCK_WAIT_S, Connection
 from .failures import code_of, damaged, in_use, storage_errors
 from .inspector import Inspector, Suspicions
+from .pragmas import LIKE
 from .preparing import OnConnect
 from .scan import Scanner
 from .space import NEW_FILE, Space
@@ -138,10 +139,12 @@ class Database:
     def view(self) -> Iterator[Connection]:
         with storage_errors("reading", self._path):
             try:
-                db = self._idle.pop()
+                db, is_new = self._idle.pop(), False
             except IndexError:
-                db = Connection(self._path, "ro", on_connect=self._on_connect)
+                db, is_new = Connection(self._path, "ro", on_connect=self._on_connect), True
             try:
+                if is_new and self.writer.pragmas[LIKE]:
+                    db.own(f"PRAGMA {LIKE} = ON")
                 # A statement with an unread row holds the state, with fewer calls than a transaction takes.
                 holder = db.own("SELECT 1 FROM sqlite_master LIMIT 1")
             except BaseException:

@@ -6,7 +6,7 @@ import hashlib
 import inspect
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Literal, TypeVar
@@ -24,6 +24,7 @@ from .failures import storage_errors
 from .inbox import FileInbox
 from .inspector import Suspicions
 from .interrupting import interrupt
+from .pragmas import LIKE, Pragmas, as_argument, as_statements, fingerprint_with, parse, stored, unusual
 from .recording import Recording, decode_script, replay
 from .rewriting import rewrite, rewritten_at
 from .space import blanked
@@ -46,6 +47,10 @@ _ADD_BOOKMARK = "INSERT OR REPLACE INTO _fencepost_bookmarks VALUES (?, ?) -- in
 _DELETE_BOOKMARKS = "DELETE FROM _fencepost_bookmarks WHERE log_index < ? -- internal"
 _ADD_VERSION = "INSERT INTO _fencepost_versions VALUES (?, ?) -- internal"
 _VERSIONS = "SELECT version, fingerprint FROM _fencepost_versions WHERE version > 0 ORDER BY version -- internal"
+REWORDED_VERSION = -1
+"""Imports of release 0.7.0 wrote the schema without its deferred keys, and a program may still pass that text. An
+import stores that text's fingerprint under this number."""
+_REWORDED = f"SELECT fingerprint FROM _fencepost_versions WHERE version = {REWORDED_VERSION} -- internal"
 
 
 class SqliteMachine(DiskStateMachine[C, R]):
@@ -62,6 +67,10 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     With ``compare``, the nodes compare the rows that each proposal writes, and all rows in the background.
     ``on_connect(db)`` adds deterministic functions, aggregates, collations and extensions to each connection.
+
+    ``pragmas`` states the settings of SQLite that change results, such as ``{"foreign_keys": False}``. Foreign keys are
+    on by default, and the others off. Like the schema, they must stay as they are: a dict in ``migrations`` changes
+    them. A migration runs with foreign keys off, and fails if it adds a violation.
 
     With ``apply_on="leader"``, only the leader runs ``apply`` and the migrations, and every node replays the SQL that
     they have written. They may then use clocks and random values, and their logic may change without a version. They
@@ -83,11 +92,14 @@ class SqliteMachine(DiskStateMachine[C, R]):
         *,
         schema: str,
         apply: Callable[[sqlite3.Connection, ApplyContext, C], R],
-        migrations: Sequence[str | Callable[[sqlite3.Connection, ApplyContext], object]] = (),
+        migrations: Sequence[
+            str | Callable[[sqlite3.Connection, ApplyContext], object] | Mapping[str, bool | int | str]
+        ] = (),
         digest: Callable[[sqlite3.Connection], bytes] | None = None,
         compare: bool = True,
         on_connect: Callable[[sqlite3.Connection], object] | None = None,
         apply_on: Literal["all", "leader"] = "all",
+        pragmas: Mapping[str, bool | int | str] | None = None,
     ) -> None:
         """No file is touched before the node starts. Raises :class:`ConfigurationError`."""
         if os.fspath(path) in ("", ":memory:"):
@@ -104,7 +116,8 @@ class SqliteMachine(DiskStateMachine[C, R]):
         self._on_leader = apply_on == "leader"
         self._path = Path(path).resolve()
         self._annotated_apply = apply
-        self._steps = (schema, *migrations)
+        self._pragmas = unusual(parse({} if pragmas is None else pragmas))
+        self._steps = (schema, *map(_as_step, migrations))
         self._digest = digest
         self._compares = compare
         self._on_connect = on_connect
@@ -118,7 +131,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             _check_function("on_connect", on_connect, "db")
         for version, step in enumerate(self._steps, 1):
             if isinstance(step, str):
-                _check_script(_name_of(version), step)
+                _check_script(_name_of(version), step, migrates=version > 1)
             else:
                 _check_function(_name_of(version), step, "db", "context")
 
@@ -157,9 +170,15 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _inspect(self, path: Path) -> list[bytes]:
         """Read a file's bookmarks and check that this program could have made it, without changing it."""
         files.check_header(path)
-        bookmarks, versions = patiently(lambda: self._read_own_tables(path))
-        for version, stored in versions[: len(self._steps)]:
-            if stored != self._fingerprint(version):
+        bookmarks, versions, pragmas = patiently(lambda: self._read_own_tables(path))
+        if bookmarks and pragmas != self._pragmas:
+            raise ConfigurationError(
+                f"{self} has {as_argument(self._pragmas)}, and the state was made with {as_argument(pragmas)}",
+                next_step="pass those of the state; to change them, append a dict to migrations, or import with "
+                "--pragma; nothing was changed",
+            )
+        for version, accepted in list(versions.items())[: len(self._steps)]:
+            if self._fingerprint(version) not in accepted:
                 imported = " (after fencepost machine import, what --schema writes)" if version == 1 else ""
                 raise ConfigurationError(
                     f"the {_name_of(version)} of {self} is not the one that the state was made with",
@@ -168,21 +187,27 @@ class SqliteMachine(DiskStateMachine[C, R]):
                 )
         return bookmarks
 
-    def _read_own_tables(self, path: Path) -> tuple[list[bytes], list[tuple[int, bytes]]]:
+    def _read_own_tables(self, path: Path) -> tuple[list[bytes], dict[int, list[bytes]], Pragmas]:
+        """The bookmarks, the fingerprints that each version may have, and the pragmas of the first."""
         db = Connection(path, "ro", on_connect=self._on_connect)
         try:
             bookmarks = [row[0] for row in db.own("SELECT bookmark FROM _fencepost_bookmarks ORDER BY log_index")]
-            return bookmarks, db.own(_VERSIONS).fetchall() if bookmarks else []
+            versions = {version: [made] for version, made in db.own(_VERSIONS).fetchall()} if bookmarks else {}
+            versions.get(1, []).extend(row[0] for row in db.own(_REWORDED).fetchall())
+            return bookmarks, versions, unusual(stored(db.own, 1))
         finally:
             db.dispose()
 
     def _fingerprint(self, version: int) -> bytes:
         step = self._steps[version - 1]
-        return fingerprint(step) if isinstance(step, str) else b""
+        if not isinstance(step, str):  # A function of ours can say what it stands for.
+            return getattr(step, "_fingerprint", b"")
+        return fingerprint_with(step, self._pragmas) if version == 1 else fingerprint(step)
 
     def _create(self, draft: Path) -> None:
         files.write(draft, ())
         with closing(Database.open(draft, on_connect=self._on_connect)) as database:
+            database.writer.state_pragmas(self._pragmas)
             database.writer.begin()
             for statement in OWN_TABLES:
                 database.writer.own(statement)
@@ -251,10 +276,12 @@ class SqliteMachine(DiskStateMachine[C, R]):
         return self._steps[version - 1], self._fingerprint(version)
 
     def _take_step(self, db: Writer, context: ApplyContext, step: _Step, fingerprint: bytes) -> None:
-        if isinstance(step, str):
-            db.lend(context, db.executescript, (step,))
+        function: Callable[..., object] = db.executescript if isinstance(step, str) else step
+        arguments = (step,) if isinstance(step, str) else (db, context)
+        if context.version == 1:  # The schema knows no rules, and must make the file that earlier releases make.
+            db.lend(context, function, arguments)
         else:
-            db.lend(context, step, (db, context))
+            db.migrate(context, function, arguments, before=self._database.view)
         with storage_errors("writing", self._path):
             db.own(_ADD_VERSION, (context.version, fingerprint))
 
@@ -403,6 +430,17 @@ def _commit(db: Writer, index: int, bookmark: bytes, delete_below: int) -> None:
     db.own("COMMIT")
 
 
+def _as_step(migration: _Step | Mapping[str, object]) -> _Step:
+    if not isinstance(migration, Mapping):
+        return migration
+    if LIKE in (pragmas := parse(migration)):
+        raise ConfigurationError(
+            f"a migration cannot change {LIKE}, because the stored rows may rely on it",
+            next_step=f"export the database, and import it with --pragma {LIKE}=on or without",
+        )
+    return as_statements(pragmas)
+
+
 def _name_of(version: int) -> str:
     return "schema" if version == 1 else f"migration to version {version}"
 
@@ -419,11 +457,11 @@ def _check_function(name: str, function: Callable[..., object], *parameters: str
         pass
 
 
-def _check_script(name: str, script: str) -> None:
+def _check_script(name: str, script: str, *, migrates: bool) -> None:
     """Find at the start what can be found without the state."""
     try:
         for statement in split(script):
-            checked_verb(statement)
+            checked_verb(statement, migrates=migrates)
             check_syntax(statement)
     except sqlite3.Error as error:
         raise ConfigurationError(f"the {name} cannot be used: {error}", next_step="correct it") from None

@@ -10,6 +10,15 @@ from contextlib import closing
 
 OWN_PREFIX = "_fencepost"
 OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a proposal back"
+STATING = f"{OWN_PREFIX}_state_"
+"""With this before its name, a pragma is changed for good (``pragmas.py``)."""
+INSPECTING_PRAGMAS = frozenset(
+    {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list", "foreign_key_check"}
+)
+MIGRATION_PRAGMAS = INSPECTING_PRAGMAS | {
+    *("foreign_keys", "defer_foreign_keys"),  # The keys are off, and SQLite cannot turn them on in a transaction.
+    *("legacy_alter_table", "recursive_triggers", "ignore_check_constraints"),  # These hold until the migration ends.
+}
 
 _TOKEN = re.compile(
     r"""--[^\n]* | /\*.*?(?:\*/|\Z) | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^]]*] | \w+ | [^\s\ufeff] )""",
@@ -27,8 +36,8 @@ _REFUSED_PHRASES = {
     "OR ROLLBACK": _ENDS_BATCH,
     "ON CONFLICT ROLLBACK": _ENDS_BATCH,
     "RAISE ( ROLLBACK": _ENDS_BATCH,
-    "INITIALLY DEFERRED": "SQLite would check the key only after a whole batch of proposals; leave these words out",
 }
+_NOT_DEFERRED = "SQLite would check the key only after a whole batch of proposals; leave these words out"
 
 
 def refused(what: str, why: str) -> sqlite3.NotSupportedError:
@@ -54,9 +63,14 @@ def _words(tokens: list[str]) -> str:
     return " ".join(["", *("?" if token[0] in "'\"`[" else token for token in tokens), ""])
 
 
-def checked_verb(statement: str) -> str:
-    """The statement's first word. Raises NotSupportedError if the statement could break a batch."""
+def checked_verb(statement: str, *, defers: bool = True, migrates: bool = False) -> str:
+    """The statement's first word. Raises NotSupportedError if the statement could break a batch.
+
+    ``defers`` allows deferred keys, and ``migrates`` the pragmas that are harmless in a migration.
+    """
     tokens = _tokens(statement)
+    if migrates and ((name := pragma_of(statement)) in MIGRATION_PRAGMAS or name.startswith(STATING)):
+        return "PRAGMA"
     # Some pragmas take effect when they are compiled, so also under EXPLAIN.
     verb = next((token for token in tokens if token not in ("EXPLAIN", "QUERY", "PLAN")), "")
     if verb in _REFUSED_VERBS:
@@ -65,7 +79,26 @@ def checked_verb(statement: str) -> str:
     for phrase, why in _REFUSED_PHRASES.items():
         if f" {phrase} " in words:
             raise refused(phrase, why)
+    if not defers and " INITIALLY DEFERRED " in words:
+        raise refused("INITIALLY DEFERRED", _NOT_DEFERRED)
     return tokens[0] if tokens else ""
+
+
+def pragma_of(statement: str) -> str:
+    """The name of the pragma that the statement runs, in lower case. It is empty for any other statement."""
+    verb, first, dot, second, *_ = *_tokens(statement), "", "", "", ""
+    return (second if dot == "." else first).strip("'\"`[]").lower() if verb == "PRAGMA" else ""
+
+
+def deferred_keys(definition: str) -> list[bool]:
+    """For each foreign key of a table, in the order of its definition, whether it is deferred."""
+    tokens, found = _tokens(definition), []
+    for at, token in enumerate(tokens):
+        if token == "REFERENCES":
+            found.append(False)
+        elif token == "DEFERRABLE" and found:  # It belongs to the latest key, wherever it stands.
+            found[-1] = tokens[at - 1] != "NOT" and tokens[at + 1 : at + 3] == ["INITIALLY", "DEFERRED"]
+    return found
 
 
 def has_word(statement: str, word: str) -> bool:

@@ -10,12 +10,13 @@ from typing import Any, NoReturn, TypeVar
 
 from ..applying.program import RULES_VERSION
 from ..protocols import ApplyContext
-from . import dropping, timeless
+from . import dropping, orphans, pragmas, timeless
 from .connection import NO_ROWID, OWN_PREFIX, ROW_VERBS, Connection, Savepoint
+from .deferred import Deferred
 from .failures import code_of, storage_failure
 from .functions import Functions
 from .preparing import OnConnect
-from .statements import checked_verb, has_word, refused
+from .statements import INSPECTING_PRAGMAS, MIGRATION_PRAGMAS, checked_verb, has_word, pragma_of, refused
 from .tables import INTERNAL, quoted
 from .temporary import TEMPORARY
 from .written import Written
@@ -32,16 +33,13 @@ _SETTINGS = (
     "wal_autocheckpoint = 0",
     "cache_size = -16384",
     # The defaults of these depend on the build.
-    "foreign_keys = ON",
-    "recursive_triggers = OFF",
     "trusted_schema = ON",
     "secure_delete = ON",
 )
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
-_HARMLESS_PRAGMAS = {
-    *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list", "foreign_key_check"),
-    *("data_version", "page_size", "quick_check"),  # Full-text indexes and ALTER TABLE use these internally.
-}
+# Full-text indexes and ALTER TABLE use the others internally.
+_HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check"}
+_WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
 _FAULTS = {
     sqlite3.SQLITE_CORRUPT_INDEX: "an index does not match its rows; what it computes must be deterministic",
     sqlite3.SQLITE_CORRUPT_VTAB: "a virtual table does not match its rows; rebuild a full-text index in a migration",
@@ -55,10 +53,11 @@ _USED_UP = "an AUTOINCREMENT key has no values left; lower the largest key, and 
 _HIGH_ROWID = NO_ROWID - 2**32
 """From here, one statement can take the last values of a sequence. When it fails, that is undone."""
 _HAS_HIGH_SEQUENCE = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {_HIGH_ROWID} -- internal"
-_COUNTED_TABLES = "SELECT name FROM sqlite_master WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%' -- internal"
+_IS_COUNTED = "instr(upper(sql), 'AUTOINCREMENT') > 0"
+_COUNTED_TABLES = f"SELECT name FROM sqlite_master WHERE type = 'table' AND {_IS_COUNTED} -- internal"
 _NOTE_HIGH = f"{OWN_PREFIX}_note_high"
 _FORGET_ROWID = f"REPLACE INTO temp.{OWN_PREFIX}_rowid VALUES ({NO_ROWID}) -- internal"
-_UNGUARDED_TABLES = f"""SELECT name, sql LIKE '%AUTOINCREMENT%' FROM sqlite_master t
+_UNGUARDED_TABLES = f"""SELECT name, {_IS_COUNTED} FROM sqlite_master t
     WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
     AND name NOT IN (SELECT tbl_name FROM sqlite_temp_master WHERE name GLOB '{OWN_PREFIX}_[0-9]*')
     AND NOT EXISTS (SELECT 1 FROM sqlite_master v WHERE type = 'table' AND NOT rootpage
@@ -75,6 +74,13 @@ class Writer(Connection):
         self._children: dict[str, list[str]] = {}
         self._marks: dict[str, dropping.Excused] = {}
         self._altered: str | None = None
+        self.pragmas = pragmas.DEFAULTS
+        self.is_migrating = False
+        """Whether this loan is a migration that runs with foreign keys off."""
+        self._has_migrated = False
+        """Whether the latest transaction was begun for one."""
+        self._touched: set[str] = set()
+        """The tables that it may have written, dropped or renamed."""
         self.compares = compare
         self._context = ApplyContext(0, 0, 0)
         self.written = Written(self)
@@ -87,8 +93,11 @@ class Writer(Connection):
                 self.own(f"PRAGMA {setting}").fetchall()
             self.own(f"CREATE TEMP TABLE {OWN_PREFIX}_rowid (id INTEGER PRIMARY KEY)")
             sqlite3.Connection.create_function(self, _NOTE_HIGH, 0, self._note_high_rowid)
+            self._deferred = Deferred(self)
+            self._configure()
             self._guard_rowids()
             timeless.guard(self)
+            self._guard_deferred()
             if compare:
                 self.written.watch()
         except BaseException:
@@ -100,12 +109,42 @@ class Writer(Connection):
         super().dispose()
         TEMPORARY.release(self)
 
+    def state_pragmas(self, stated: pragmas.Pragmas) -> None:
+        """Give a new file its pragmas, before its first batch."""
+        pragmas.store(self.own, 1, pragmas.unusual(stated))
+        self._configure()
+
+    def _configure(self) -> None:
+        """Set the pragmas that the file states. SQLite then compiles and authorizes every statement again."""
+        earlier, self.pragmas = self.pragmas, pragmas.stored(self._control)
+        for name, is_on in self.pragmas.items():
+            if name != pragmas.LIKE or is_on != earlier[name]:
+                self._control(f"PRAGMA {name} = {is_on:d}")
+
+    def _guard_deferred(self) -> None:
+        self._deferred.guard() if self.pragmas["foreign_keys"] else self._deferred.unguard()
+
     def begin(self) -> None:
         """Begin a batch, unless one is open."""
-        if self.failure is not None:
-            raise self.failure
         if not self.in_transaction:
-            self._control("BEGIN IMMEDIATE")
+            self._begin_anew()
+        elif self.failure is not None:
+            raise self.failure
+
+    def _begin_anew(self) -> None:
+        """SQLite turns foreign keys on or off only between transactions.
+
+        A node gives each migration a batch of its own. So a transaction is open here only if it is empty, or if a test
+        calls the machine directly.
+        """
+        if self.in_transaction:
+            self._control("COMMIT")
+        if self._has_migrated or self.is_migrating:
+            self._configure()
+        if self.is_migrating:
+            self._control("PRAGMA foreign_keys = OFF")
+        self._has_migrated = self.is_migrating
+        self._control("BEGIN IMMEDIATE")
 
     @property
     def is_recording(self) -> bool:
@@ -123,9 +162,9 @@ class Writer(Connection):
         self.row_sum, self.refusal, self.fault, self._met_high_rowid = 0, None, None, False
         if (rules := context.__dict__.get("rules", RULES_VERSION)) != self._rules:
             functions.follow_rules(has_now=rules >= 2)
-            self._rules = rules
-        if not self.in_transaction:
-            self.begin()
+            self._rules, self._checked = rules, {}
+        if not self.in_transaction or self._has_migrated is not self.is_migrating:
+            self._begin_anew()
         self._lacks_rowid = self._control("SAVEPOINT command").lastrowid == NO_ROWID and rules >= 2
         functions.time_ns, functions.used_time = context.time_ns, False
         self._context, self._changed_schema, self.is_lent = context, False, True
@@ -137,10 +176,10 @@ class Writer(Connection):
                 self.take_back()
                 if fault is not None:  # The application may have caught it.
                     raise fault
-            if self._changed_schema and self.failure is None:
-                self._finish_schema()
+            if (self._changed_schema or self._deferred.has_keys or self.is_migrating) and self.failure is None:
+                self._finish()
         except BaseException as error:
-            self.row_sum, self.written.is_behind = 0, False
+            self.row_sum, self.written.is_behind, self._deferred.lost_count = 0, False, False
             self._control("ROLLBACK TO command")
             if not isinstance(error, Exception | KeyboardInterrupt):
                 # A call of sys.exit or an extension's panic happens on every node, and would stop them all.
@@ -149,6 +188,19 @@ class Writer(Connection):
         finally:
             self._control("RELEASE command")
         return result
+
+    def migrate(
+        self, context: ApplyContext, function: Callable[..., object], arguments: tuple[Any, ...], before: orphans.Before
+    ) -> None:
+        """Lend the connection with foreign keys off, if the rules say so. ``before`` gives the committed state."""
+        self.is_migrating = context.__dict__.get("rules", RULES_VERSION) >= 3
+        self._before, self._touched = before, set()
+        try:
+            self.lend(context, function, arguments)
+        finally:
+            was_migrating, self.is_migrating = self.is_migrating, False
+            if was_migrating and self.failure is None:
+                self._configure()
 
     def savepoint(self, name: str) -> Savepoint:
         self._control_within(f"SAVEPOINT {name}")
@@ -163,7 +215,9 @@ class Writer(Connection):
         self._control_within(f"ROLLBACK TO {savepoint.name}")
         self.row_sum = savepoint.written
         del (self._context._enqueued() or [])[savepoint.enqueued :]
-        del self.recorded[savepoint.recorded :]
+        # A rollback leaves the pragmas of a migration in force.
+        undone = self.recorded[savepoint.recorded :]
+        self.recorded[savepoint.recorded :] = [each for each in undone if self.is_migrating and pragma_of(each[0])]
 
     def _control_within(self, sql: str) -> None:
         if not self.is_lent:
@@ -175,12 +229,20 @@ class Writer(Connection):
                 raise refused("a savepoint while a statement writes", "fetch the rows of RETURNING first") from None
             self.fail(error, "")
 
-    def _finish_schema(self) -> None:
+    def _finish(self) -> None:
         try:
-            dropping.check_children(self, self._marks)
-            timeless.guard(self)
-            if self.written.is_behind:
-                self.written.catch_up()
+            if self._changed_schema:
+                dropping.check_children(self, self._marks)
+                timeless.guard(self)
+                if self.written.is_behind:
+                    self.written.catch_up()
+                self._guard_deferred()
+            if not self.is_migrating:
+                self._deferred.check()
+                return
+            self._deferred.forget()
+            if self.pragmas["foreign_keys"]:
+                orphans.refuse_new(self, self._touched, self._before)
         except (sqlite3.Error, MemoryError) as error:
             self.fail(error, "")
 
@@ -212,11 +274,11 @@ class Writer(Connection):
             return self.own(query).fetchall()
         return []
 
-    def _control(self, sql: str) -> sqlite3.Cursor:
+    def _control(self, sql: str, parameters: Any = ()) -> sqlite3.Cursor:
         if self.failure is not None:  # The application may have caught it.
             raise self.failure
         try:
-            return self.own(sql)
+            return self.own(sql, parameters)
         except sqlite3.Error as error:
             raise self._local_failure(error) from error
 
@@ -224,6 +286,9 @@ class Writer(Connection):
         # SQLite may have rolled the batch back, and then it would commit each further statement by itself.
         self.failure, self.is_lent = self.failure or storage_failure(error, self.path), False
         return self.failure
+
+    def _checked_verb(self, sql: str) -> str:
+        return checked_verb(sql, defers=self._rules >= 3, migrates=self.is_migrating)
 
     def _forget_rowid(self) -> bool:
         if self._rules < 2:
@@ -239,12 +304,15 @@ class Writer(Connection):
         if isinstance(error, sqlite3.OperationalError):
             # A statement that does not compile is a fault of this node's program or library, and may work on others.
             # That also holds for a change of the schema, which looks for a module only when it runs.
-            return checked_verb(sql) in ROW_VERBS and (str(error) == "too many SQL variables" or self.compiles(sql))
+            return self.verb_of(sql) in ROW_VERBS and (str(error) == "too many SQL variables" or self.compiles(sql))
         return isinstance(error, OverflowError | UnicodeError) or str(error).startswith("Error binding parameter")
 
     def _run_other(self, verb: str, sql: str, run: Callable[[], object]) -> None:
         if verb == "EXPLAIN":
             raise refused("EXPLAIN in a proposal", "its result differs between nodes; use it in a query")
+        if verb == "PRAGMA":
+            self._run_pragma(sql, run)
+            return
         is_timed = self._rules >= 2
         if is_timed:
             timeless.check_definition(sql)
@@ -252,12 +320,13 @@ class Writer(Connection):
         self._functions.is_strict, rewatches = timeless.computes_only_stored(sql), False
         try:
             rewatches = verb == "ALTER" and self._unwatch_altered(sql)
-            if verb == "DROP":
+            if verb == "DROP" and self.pragmas["foreign_keys"] and not self.is_migrating:
                 self._drop(sql, run)
             else:
                 run()
         finally:
             self._changes_schema = self._functions.is_strict = False
+            self._children = {}
             if self.in_transaction:
                 with self._unchecked():
                     if rewatches:
@@ -269,6 +338,14 @@ class Writer(Connection):
             if self.compares and verb in ("CREATE", "DROP"):
                 self.written.watch(created=True)
 
+    def _run_pragma(self, sql: str, run: Callable[[], object]) -> None:
+        if not (stated := pragmas.stated_by(sql)):
+            run()
+            return
+        with self._unchecked():
+            pragmas.store(self.own, self._context.version, stated)
+        self.pragmas, self._changed_schema = {**self.pragmas, **stated}, True
+
     def _drop(self, sql: str, run: Callable[[], object]) -> None:
         with self._unchecked():
             self._children = dropping.children_of_tables(self, with_itself=self._rules >= 2)
@@ -277,6 +354,8 @@ class Writer(Connection):
         if table is None or (children := self._children.pop(table, None)) is None:
             run()
             return
+        with self._unchecked():
+            self._deferred.before_sparing()
         with self._unchecked(), dropping.sparing(self, table, children, self._marks):
             self.is_lent = True
             try:
@@ -287,9 +366,12 @@ class Writer(Connection):
     def _unwatch_altered(self, sql: str) -> bool:
         """SQLite would not drop a column that a trigger uses."""
         table, drops_column = self._table_of(sql), has_word(sql, "DROP")
+        if self.is_migrating and table is not None and has_word(sql, "RENAME"):
+            self._touched.add(table.lower())
         with self._unchecked():
             if drops_column:
                 timeless.unguard(self)
+                self._deferred.unguard()
             return self.compares and self.written.before_alter(table, drops_column=drops_column)
 
     def _table_of(self, sql: str) -> str | None:
@@ -326,6 +408,8 @@ class Writer(Connection):
             return None
         if action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_DROP_TABLE):
             self._altered = detail or name
+        if self.is_migrating and action in _WRITING:
+            self._touched.add(name)
         if action == sqlite3.SQLITE_FUNCTION and self._rules < 2 and detail in self.added:
             return sqlite3.OperationalError(f"no such function: {detail}")
         if name.startswith(OWN_PREFIX) or detail.lower().startswith(OWN_PREFIX):
@@ -340,7 +424,8 @@ class Writer(Connection):
             # SQLite itself reads its catalogue to change it.
             if is_local and not (self._changes_schema and name.endswith("_master")):
                 return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")
-        if action == sqlite3.SQLITE_PRAGMA and name not in _HARMLESS_PRAGMAS:
+        is_allowed = name in _HARMLESS_PRAGMAS or (self.is_migrating and name in MIGRATION_PRAGMAS)
+        if action == sqlite3.SQLITE_PRAGMA and not is_allowed:
             return refused(f"pragma_{name}", "it differs between nodes")
         if action == sqlite3.SQLITE_CREATE_VTABLE and detail.lower() in _LOCAL_TABLES:
             return refused(detail, "it differs between nodes")

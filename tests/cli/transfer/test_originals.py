@@ -46,7 +46,6 @@ UNFIT = f"""
 """
 LISTED = [
     ("error", "table both", "ON CONFLICT ROLLBACK"),
-    ("rejects", "table both", "INITIALLY DEFERRED"),
     ("error", "trigger undo", "RAISE ( ROLLBACK"),
     ("error", "table _fencepost_mine", "a name that starts with"),
     ("error", "table full", "rowid 2**63 - 1"),
@@ -62,6 +61,8 @@ LISTED = [
     ("note", "schema", "the function shout"),
     ("note", "schema", "the collation backwards"),
     ("note", "statistics", "ANALYZE"),
+    ("note", "pragma foreign_keys", "enforced in both, loose, orphans; if your program never turned them on"),
+    ("note", "pragma recursive_triggers", "can affect undo;"),
 ]
 FIT = """
     CREATE TABLE changes (random DATETIME(6), "on conflict rollback" DEFAULT 'random()', c DEFAULT CURRENT_TIMESTAMP);
@@ -91,7 +92,7 @@ def test_everything_that_cannot_be_replicated_is_listed_at_once(tmp_path):
 @pytest.mark.slow
 async def test_a_schema_that_only_looks_unfit_serves_with_and_without_its_rows(tmp_path):
     report = dry_run(file := database(tmp_path / "a.db", FIT))
-    assert report["findings"] == []
+    assert [each["where"] for each in report["findings"]] == ["pragma recursive_triggers"]
     found(file, tmp_path / "imported" / "n1")
     names = "SELECT name FROM sqlite_master WHERE name != '_fencepost_imported' ORDER BY 1"
     async with (

@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import ProposalRejected
 
-from .support import cluster_of, database, dry_run, found, rows
+from .support import cli, cluster_of, contents, database, dry_run, found, rows
 
 pytestmark = pytest.mark.slow
 
@@ -29,25 +29,24 @@ User.objects.create(username="INITIALLY DEFERRED").groups.add(Group.objects.crea
 """
 
 
-async def test_deferred_keys_of_a_django_database_become_immediate(tmp_path):
+@pytest.mark.parametrize("words", ["DEFERRABLE INITIALLY DEFERRED", "DEFERRABLE"], ids=["today", "from 0.7.0"])
+async def test_deferred_keys_of_a_django_database_stay_with_either_schema(tmp_path, words):
     subprocess.run([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"], check=True)
-    database(file, "CREATE TABLE odd (a DEFAULT 'DEFERRABLE INITIALLY DEFERRED')")
     before, schema = file.read_bytes(), tmp_path / "schema.sql"
-    refusal = found(file, tmp_path / "imported" / "n1", exits=8)
-    assert "rejects: table auth_user_groups: INITIALLY DEFERRED" in refusal
-    assert "add --force" in refusal
-    found(file, tmp_path / "imported" / "n1", "--force", "--schema", schema)
-    assert file.read_bytes() == before
-    async with (
-        cluster_of(schema.read_text(), tmp_path / "imported") as one,
-        cluster_of(schema.read_text(), tmp_path) as new,
-    ):
-        for node in (one.nodes["n1"], new.nodes["n1"]):
-            with pytest.raises(ProposalRejected, match="FOREIGN KEY"):
-                await node.propose("INSERT INTO auth_user_groups (user_id, group_id) VALUES (7, 7)")
-            await node.propose("INSERT INTO odd DEFAULT VALUES")
-            assert await rows(node, "SELECT a FROM odd") == [("DEFERRABLE INITIALLY DEFERRED",)]
-        assert await rows(one.nodes["n1"], "SELECT user_id, group_id FROM auth_user_groups") == [(1, 1)]
+    text = dry_run(file)["schema"].replace("DEFERRABLE INITIALLY DEFERRED", words)
+    schema.write_text(text)
+    found(file, tmp_path / "n1", "--schema", schema)
+    assert (file.read_bytes(), schema.read_text()) == (before, text)
+    async with cluster_of(text, tmp_path) as cluster:
+        node = cluster.nodes["n1"]
+        with pytest.raises(ProposalRejected, match=r"auth_user_groups \(user_id\) REFERENCES auth_user"):
+            await node.propose("INSERT INTO auth_user_groups (user_id, group_id) VALUES (7, 1)")
+        await node.propose("INSERT INTO auth_group VALUES (2, 'guests')")
+        await node.backup(tmp_path / "saved")
+        await cluster.restart("n1")
+        assert await rows(cluster.nodes["n1"], "SELECT user_id, group_id FROM auth_user_groups") == [(1, 1)]
+    cli("machine", "export", tmp_path / "out.db", "--backup", tmp_path / "saved")
+    assert contents(tmp_path / "out.db")["schema"] == contents(file)["schema"]
 
 
 @pytest.mark.parametrize("read", [lambda path: path.read_text(), lambda path: path.read_bytes().decode()])
@@ -77,9 +76,9 @@ def test_regexp_needs_no_hook(tmp_path):
             "CREATE TABLE n (a UNIQUE); INSERT INTO n SELECT * FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t",
         ),
         (
-            "CREATE TABLE t (a); CREATE TRIGGER x AFTER DELETE ON t BEGIN SELECT RAISE(ROLLBACK, ''); END",
+            "CREATE TABLE t (a); CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT RAISE(ROLLBACK, ''); END",
             "drop it, and create a corrected one",
-            "DROP TRIGGER x; CREATE TRIGGER x AFTER DELETE ON t BEGIN SELECT RAISE(ABORT, ''); END",
+            "DROP TRIGGER x; CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT RAISE(ABORT, ''); END",
         ),
         ("CREATE TABLE _fencepost_t (a)", "give it another name", "ALTER TABLE _fencepost_t RENAME TO t"),
         (

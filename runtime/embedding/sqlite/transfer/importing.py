@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
@@ -18,9 +19,10 @@ from .....raft.node.apply.plain_log import PlainLog
 from ....machines import state_machines
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import DiskHead, Position, write_head
-from ..machine import OWN_TABLES
+from ..machine import OWN_TABLES, REWORDED_VERSION
+from ..pragmas import Pragmas, fingerprint_with, store, unusual
 from ..preparing import OnConnect
-from ..statements import OWN_PREFIX, fingerprint
+from ..statements import OWN_PREFIX
 from ..sums import CHUNK_BYTES
 from .integrity import check_integrity
 from .original import Original, header_of
@@ -39,7 +41,9 @@ _FIRST = Entry(1, 1, EntryKind.NO_OP, 0, level_entry(SUPPORTED_LEVEL))
 class Import:
     """Examines the database, and changes nothing. ``folder_for(bytes)`` gives room for working copies."""
 
-    def __init__(self, original: Original, on_connect: OnConnect | None, folder_for: Callable[[int], Path]) -> None:
+    def __init__(
+        self, original: Original, on_connect: OnConnect | None, folder_for: Callable[[int], Path], pragmas: Pragmas
+    ) -> None:
         self._original, self._on_connect, self._folder_for = original, on_connect, folder_for
         with working(f"reading {original.name}", original.name.absolute().parent):
             self.digest = original.digest()
@@ -50,9 +54,14 @@ class Import:
                 original.check_unchanged()  # A write would look like damage.
                 if checked.damage:
                     raise original.damaged(checked.damage)
-                found = survey(db, on_connect)
+                found = survey(db, on_connect, pragmas)
         original.check_unchanged()
-        self._stale, self._reworded, self.schema = checked.stale, found.reworded, found.schema
+        self._stale, self.reworded, self.schema = checked.stale, found.reworded, found.schema
+        self.pragmas = unusual(pragmas)
+        self.origin = self.digest
+        """It is equal for imports that make the same state. Release 0.7.0 made another one of deferred keys."""
+        if self.pragmas or self.reworded != self.schema:
+            self.origin = hashlib.sha256(self.digest.encode() + fingerprint_with(self.schema, pragmas)).hexdigest()
         self.findings = [*found.findings, *(Finding("note", "integrity", line) for line in checked.unchecked)]
 
     def write_file(self) -> tuple[Path, list[str]]:
@@ -80,14 +89,16 @@ class Import:
         for statement in (*OWN_TABLES, f"CREATE TABLE {IMPORTED} ({', '.join(HEADER_FIELDS)})"):
             db.execute(statement)
         db.execute(f"INSERT INTO {IMPORTED} VALUES (?, ?)", fields)
-        db.execute(f"INSERT INTO {OWN_PREFIX}_versions VALUES (1, ?)", (fingerprint(self.schema),))
+        store(db.execute, 1, self.pragmas)
+        for version, schema in (
+            (1, self.schema),
+            *[(REWORDED_VERSION, self.reworded)] * (self.reworded != self.schema),
+        ):
+            db.execute(
+                f"INSERT INTO {OWN_PREFIX}_versions VALUES (?, ?)", (version, fingerprint_with(schema, self.pragmas))
+            )
         # A machine checks its schema only against a file that has a bookmark. It replaces this one by its own.
         db.execute(f"INSERT INTO {OWN_PREFIX}_bookmarks VALUES (0, x'')")
-        # When a key is checked has no bearing on how the rows are stored.
-        db.execute("PRAGMA writable_schema = ON")
-        for name, sql in self._reworded.items():
-            db.execute("UPDATE sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, name))
-        db.execute("PRAGMA writable_schema = OFF")
 
 
 def first_label(configuration: Configuration) -> Snapshot:

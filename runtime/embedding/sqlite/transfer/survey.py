@@ -16,10 +16,12 @@ from typing import Literal, NamedTuple
 
 from ...protocols import ApplyContext
 from ..failures import is_local
+from ..pragmas import Pragmas
 from ..preparing import OnConnect
 from ..statements import OWN_PREFIX, checked_verb, located_tokens, written_tokens
 from ..tables import quoted
 from ..writer import Writer
+from .advice import that_matter
 from .plain import GIVE_HOOK, PlainDatabase, StandIns
 
 Severity = Literal["error", "rejects", "note"]
@@ -28,10 +30,6 @@ Severity = Literal["error", "rejects", "note"]
 _ROWID_MAX = 2**63 - 1
 _BEFORE_TABLE = {"TABLE", "VIEW", "EXISTS", "INTO", "REFERENCES", "USING", "."}
 _ANY_VALUE = "2000-01-01"
-_DEFERRED = (
-    "INITIALLY DEFERRED cannot be replicated; with --force the import takes these words out, and the key is then "
-    "checked after each statement"
-)
 _OBJECTS = """SELECT type, name, sql, type = 'table' AND NOT rootpage FROM sqlite_master
     WHERE sql NOT NULL AND name NOT GLOB 'sqlite_*' ORDER BY type != 'table', type != 'index', type != 'view', rowid"""
 
@@ -47,8 +45,8 @@ class Survey:
     schema: str = ""
     """The SQL that makes an empty database of the same kind."""
     findings: list[Finding] = field(default_factory=list)
-    reworded: dict[str, str] = field(default_factory=dict)
-    """The new definition of each table that had a deferred key."""
+    reworded: str = ""
+    """The schema as release 0.7.0 wrote it, which took out the words that defer a key."""
 
 
 class _Object(NamedTuple):
@@ -61,35 +59,35 @@ class _Object(NamedTuple):
         return f"{self.kind} {self.name}"
 
 
-def survey(db: PlainDatabase, on_connect: OnConnect | None) -> Survey:
+def survey(db: PlainDatabase, on_connect: OnConnect | None, pragmas: Pragmas) -> Survey:
+    """``pragmas`` are those that the user has stated."""
     objects = [_Object(*row) for row in db.execute(_OBJECTS)]
     shadows = _shadow_tables(objects, on_connect)
     # A full-text index may take its columns from an ordinary table.
     objects = sorted((each for each in objects if each.name not in shadows), key=_place)
-    reworded = {
-        each.name: sql for each in objects if each.kind == "table" and (sql := _immediate(each.sql)) != each.sql
-    }
-    objects = [
-        each._replace(sql=reworded.get(each.name, each.sql)) if each.kind == "table" else each for each in objects
-    ]
     writer = Writer(Path("/trial"), "memory", on_connect=on_connect)
     try:
+        writer.state_pragmas(pragmas)
         trial = _Trial(writer)
         findings = [finding for each in objects for finding in trial.create(each)]
         findings += [finding for each in objects for finding in (*trial.call_functions(each), *trial.use(each))]
     finally:
         writer.dispose()
-    findings += [Finding("rejects", f"table {name}", _DEFERRED) for name in reworded]
-    findings += _rows(db)
+    findings += _rows(db, has_keys=writer.pragmas["foreign_keys"])
+    findings += [Finding("note", f"pragma {name}", why) for name, why in that_matter(db) if name not in pragmas]
     for name in dict.fromkeys((*trial.stand_ins.names, *db.stand_ins.names)):
         findings.append(Finding("note", "schema", f"the program's on_connect must provide {name}"))
     if db.value("SELECT count(*) FROM sqlite_master WHERE name GLOB 'sqlite_stat*'"):
         findings.append(Finding("note", "statistics", "those of ANALYZE are left out, so query plans may change"))
+    reworded = _script([_immediate(each.sql) if each.kind == "table" else each.sql for each in objects])
+    return Survey(_script([each.sql for each in objects]), list(dict.fromkeys(findings)), reworded)
+
+
+def _script(statements: list[str]) -> str:
     # A statement can end in a comment.
-    ended = (each.sql + (";\n" if sqlite3.complete_statement(f"{each.sql};") else "\n;\n") for each in objects)
+    ended = (sql + (";\n" if sqlite3.complete_statement(f"{sql};") else "\n;\n") for sql in statements)
     # Reading a file as text changes these also within quotes, and so would change the schema's fingerprint.
-    schema = re.sub(r"\r\n?", "\n", "".join(ended))
-    return Survey(schema, list(dict.fromkeys(findings)), reworded)
+    return re.sub(r"\r\n?", "\n", "".join(ended))
 
 
 def _immediate(sql: str) -> str:
@@ -157,6 +155,8 @@ class _Trial:
             except sqlite3.NotSupportedError as further:
                 yield _error(each, further)
         self._refused.add(each.name)
+        if each.kind == "trigger":  # Nothing depends on it, and it could roll the trial back.
+            return
         with suppress(sqlite3.Error):  # What depends on it should not be blamed.
             self.stand_ins.retrying(lambda: self._writer.own(each.sql))
 
@@ -241,7 +241,7 @@ def _arguments(tokens: list[str], start: int) -> tuple[list[list[str]], int]:
     return texts, len(tokens)
 
 
-def _rows(db: PlainDatabase) -> Iterator[Finding]:
+def _rows(db: PlainDatabase, *, has_keys: bool) -> Iterator[Finding]:
     """The writer guards against these in new rows."""
     for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage").fetchall():
         taken = {row[1].lower() for row in db.execute(f"PRAGMA table_xinfo({quoted(name)})")}
@@ -249,7 +249,7 @@ def _rows(db: PlainDatabase) -> Iterator[Finding]:
         if _number(db, f"SELECT max({rowid}) FROM {quoted(name)}") == _ROWID_MAX:
             why = "it has the rowid 2**63 - 1, after which SQLite picks rowids at random; renumber that row"
             yield Finding("error", f"table {name}", why)
-        if orphans := _number(db, "SELECT count(*) FROM pragma_foreign_key_check(?)", name):
+        if has_keys and (orphans := _number(db, "SELECT count(*) FROM pragma_foreign_key_check(?)", name)):
             why = f"broken references: {orphans:,}; they stay, and foreign keys are enforced from now on"
             yield Finding("note", f"table {name}", why)
         if name == "sqlite_sequence":

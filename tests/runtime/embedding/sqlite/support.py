@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sqlite3
 from contextlib import closing, contextmanager
 
 from fencepost import ApplyContext, SqliteMachine
@@ -102,3 +103,30 @@ FILLING = [
     script("ALTER TABLE keyed ADD d REAL DEFAULT 1; ALTER TABLE keyed DROP c; UPDATE keyed SET b = b + 5"),
     script("ALTER TABLE counted RENAME TO renamed; CREATE TABLE copied AS SELECT b, d + 1, 2.0 AS x FROM plain"),
 ]
+
+
+def smuggle(machine, sql):
+    """Write with foreign keys off. An imported file can have such rows."""
+    writer = machine._database.writer
+    for statement in ("PRAGMA foreign_keys = OFF", *sql.split(";"), "PRAGMA foreign_keys = ON"):
+        writer.own(statement)
+    writer._deferred.forget()
+
+
+def migrate(machine, version=2, rules=None):
+    """As a node does, in a batch of its own."""
+    context = ApplyContext(1, 1, CONTEXT.time_ns, version)
+    vars(context).update({} if rules is None else {"rules": rules})
+    machine.migrate(context)
+    batch(machine)
+
+
+def steps_of(machine, work):
+    """How many instructions SQLite runs on the writer."""
+    steps, writer = [], machine._database.writer
+    sqlite3.Connection.set_progress_handler(writer, lambda: steps.append(1), 1)
+    try:
+        work()
+    finally:
+        sqlite3.Connection.set_progress_handler(writer, None, 0)
+    return len(steps)

@@ -84,7 +84,6 @@ REJECTED = [
     (lambda db: db.total_changes, "rowcount"),
     ("INSERT OR /**/ rollback INTO t VALUES (1, 0)", "use ABORT"),
     ("CREATE TABLE x (k UNIQUE ON CONFLICT ROLLBACK)", "use ABORT"),
-    ("CREATE TABLE x (k REFERENCES t DEFERRABLE INITIALLY DEFERRED)", "whole batch"),
     ("PRAGMA defer_foreign_keys = ON", "PRAGMA"),
     ("ATTACH ':memory:' AS other", "ATTACH"),
     ("CREATE TEMP TABLE x (k)", "temporary"),
@@ -274,3 +273,9 @@ def test_a_rejected_proposal_is_freed_without_the_garbage_collector(machine, sql
         assert reference() is None
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("rules", [0, 1, 2])
+def test_deferred_key_is_still_rejected_under_earlier_rules(machine, rules):
+    with pytest.raises(ProposalRejected, match=r"INITIALLY DEFERRED is not allowed .* whole batch"):
+        machine.apply(under(rules), "CREATE TABLE x (k REFERENCES t DEFERRABLE INITIALLY DEFERRED)")

@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import ProposalRejected
 
-from .support import CONTEXT, batch, column, opened, script
+from .support import CONTEXT, batch, column, opened, script, smuggle
 
 pytestmark = pytest.mark.slow
 
@@ -92,11 +92,7 @@ def test_only_references_that_the_command_breaks_stop_a_rebuild(tmp_path, option
         CREATE TABLE c (k PRIMARY KEY, a REFERENCES A, b REFERENCES B, lost REFERENCES missing) {options};
         INSERT INTO a VALUES (1, NULL); INSERT INTO b VALUES (1);"""
     with opened(tmp_path / "a.db", schema) as machine:
-        # An imported file can have such rows.
-        writer = machine._database.writer
-        for sql in ("PRAGMA foreign_keys = OFF", f"INSERT INTO c VALUES (1, 1, 1, NULL), (2, {orphan})"):
-            writer.own(sql)
-        writer.own("PRAGMA foreign_keys = ON")
+        smuggle(machine, f"INSERT INTO c VALUES (1, 1, 1, NULL), (2, {orphan})")
         batch(machine, script(REBUILD.format(1)))
         for ending, name in [("", "a"), ("; ALTER TABLE a RENAME TO z", "z")]:
             with pytest.raises(ProposalRejected, match=f"(?i)dropping {name} .* the rows of c"):

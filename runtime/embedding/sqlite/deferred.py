@@ -1,0 +1,105 @@
+"""Checks deferred foreign keys at the end of each proposal. SQLite would check them only after a whole batch.
+
+Temporary triggers note the rows in doubt, so that the check costs as much as the proposal has written. They miss a few
+changes, above all a row that REPLACE deletes. SQLite's own counter shows those, and only then are whole tables read.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+
+from .connection import OWN_PREFIX, Connection
+from .counter import Counter
+from .keys import ROWS_NAMED_MAX, Key, keys_of, matching
+from .tables import INTERNAL, KeyPart, quoted
+
+NOTED_COLUMNS_MAX = 8
+"""A wider key is left to the counter."""
+
+_DOUBTS = f"{OWN_PREFIX}_doubts"
+_VALUES = [f"v{number}" for number in range(NOTED_COLUMNS_MAX)]
+_TRIGGERS = f"{OWN_PREFIX}_deferred_"
+_EXISTING = f"SELECT name, sql FROM sqlite_temp_master WHERE name GLOB '{_TRIGGERS}*'{INTERNAL}"
+_NOTED = f"SELECT DISTINCT search FROM temp.{_DOUBTS}{INTERNAL}"
+_FORGET = f"DELETE FROM temp.{_DOUBTS}{INTERNAL}"
+
+
+class Deferred:
+    def __init__(self, db: Connection) -> None:
+        self._db, self._counter = db, Counter(db)
+        self.has_keys = False
+        """Whether this connection has ever met a deferred key. A rollback can bring one back."""
+        self.lost_count = False
+        """Whether the counter may have forgotten a violation of this proposal."""
+        self._searches: dict[int, tuple[Key, str]] = {}
+        """The query for each kind of note, by its hash. So it holds whatever is rolled back."""
+        db.own(f"CREATE TEMP TABLE {_DOUBTS} (search, {', '.join(_VALUES)})")
+
+    def guard(self) -> None:
+        """Make the triggers fit the schema. No statement may be running."""
+        db, wanted, numbers = self._db, {}, []
+        for key in keys_of(db, only_deferred=True):
+            self.has_keys = True
+            for table, events, noted, condition in _notes(key):
+                search = f"""SELECT DISTINCT {key.row} FROM temp.{_DOUBTS} d CROSS JOIN {key.table}
+                    WHERE d.search = ? AND {condition} AND {key.is_violated} LIMIT {ROWS_NAMED_MAX}{INTERNAL}"""
+                numbers.append(number := int.from_bytes(hashlib.blake2b(search.encode(), digest_size=7).digest()))
+                self._searches[number] = key, search
+                values = ", ".join([str(number), *noted, *["NULL"] * (NOTED_COLUMNS_MAX - len(noted))])
+                for at, event in enumerate(events):
+                    name, body = f"{_TRIGGERS}{number}_{at}", f"INSERT INTO {_DOUBTS} VALUES ({values});"
+                    wanted[name] = f"{name} AFTER {event} ON main.{table} BEGIN {body} END"
+        for name, sql in db.own(_EXISTING).fetchall():
+            if sql == f"CREATE TRIGGER {wanted.get(name)}":
+                del wanted[name]
+            else:
+                db.own(f"DROP TRIGGER temp.{name}")
+        for definition in wanted.values():
+            db.own(f"CREATE TEMP TRIGGER {definition}")
+        if self.has_keys:  # The other searches do not fit the schema any more.
+            db.own(f"DELETE FROM temp.{_DOUBTS} WHERE search NOT IN ({', '.join(map(str, numbers))})")
+
+    def unguard(self) -> None:
+        for name, _ in self._db.own(_EXISTING).fetchall():
+            self._db.own(f"DROP TRIGGER temp.{name}")
+
+    def before_sparing(self) -> None:
+        """Some versions of SQLite clear the counter when ``dropping.sparing`` ends."""
+        self.lost_count |= not self._counter.is_zero()
+
+    def forget(self) -> None:
+        self._db.own(_FORGET)
+
+    def check(self) -> None:
+        """Raises IntegrityError. Otherwise nothing is left of this proposal that could fail a COMMIT."""
+        db = self._db
+        if noted := db.own(_NOTED).fetchall():
+            for (number,) in noted:
+                self._require_none(*self._searches[number], number)
+            self.forget()
+        lost_count, self.lost_count = self.lost_count, False
+        if (not self._counter.is_zero() and self._counter.clear()) or lost_count:
+            for key in keys_of(db, only_deferred=True):
+                search = f"SELECT {key.row} FROM {key.table} WHERE {key.is_violated} LIMIT {ROWS_NAMED_MAX}{INTERNAL}"
+                self._require_none(key, search)
+
+    def _require_none(self, key: Key, search: str, *parameters: int) -> None:
+        if rows := self._db.own(search, parameters).fetchall():
+            raise key.violation([row for (row,) in rows])
+
+
+def _notes(key: Key) -> Iterator[tuple[str, tuple[str, str], list[str], str]]:
+    """For each end of a key: its table, the events, the values to note, and how those find the rows in doubt."""
+
+    def found_by(parts: tuple[KeyPart, ...]) -> str:
+        return matching("c", parts, [f"d.{value}" for value in _VALUES[: len(parts)]])
+
+    if 0 < len(key.identity) <= NOTED_COLUMNS_MAX:
+        events = "INSERT", f"UPDATE OF {', '.join(map(quoted, key.columns))}"
+        yield quoted(key.child), events, [f"new.{quoted(part.column)}" for part in key.identity], found_by(key.identity)
+    if 0 < len(key.targets) <= NOTED_COLUMNS_MAX:
+        names = [quoted(part.column) for part in key.targets]
+        parts = tuple(KeyPart(column, part.collation) for column, part in zip(key.columns, key.targets, strict=True))
+        events = "DELETE", f"UPDATE OF {', '.join(names)}"
+        yield quoted(key.parent), events, [f"old.{name}" for name in names], found_by(parts)
