@@ -74,6 +74,7 @@ _NAMES_BY_MODULE = {
     ".base.principal": ["PermissionDenied", "Unauthenticated"],
     ".base.token": ["FencingToken"],
     ".base.values": ["ExactNumber"],
+    ".django.backend.public": ["add_django_functions", "django_migration", "with_django"],
     ".leases.state.token": ["ScopeToken"],
     ".outbox.handlers": ["ClaimContext", "EffectContext", "Permanent", "Retryable"],
     ".outbox.requests": ["Answer", "AnswerStatus", "Wait"],

@@ -61,6 +61,9 @@ from .base.errors import (
 from .base.principal import PermissionDenied as PermissionDenied, Unauthenticated as Unauthenticated
 from .base.token import FencingToken as FencingToken
 from .base.values import ExactNumber as ExactNumber
+from .django.backend.public import add_django_functions as add_django_functions
+from .django.backend.public import django_migration as django_migration
+from .django.backend.public import with_django as with_django
 from .leases.state.token import ScopeToken as ScopeToken
 from .outbox.handlers import (
     ClaimContext as ClaimContext,

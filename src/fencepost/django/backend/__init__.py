@@ -1,0 +1,1 @@
+"""A database backend that runs Django on the connection of a ``SqliteMachine`` (docs/django.md)."""

@@ -1,0 +1,35 @@
+"""Puts Django's SQL functions on a connection. Every node needs them, because it replays the leader's statements."""
+
+import sqlite3
+from contextlib import closing
+from types import SimpleNamespace
+from typing import Any
+
+from django.db.backends.sqlite3._functions import register
+
+from ...runtime.embedding.sqlite.statements import refused
+from ...runtime.embedding.sqlite.writer import Writer
+
+
+def recording_of(db: sqlite3.Connection) -> Any:
+    return getattr(vars(db).get("run"), "__self__", None)
+
+
+def add(hook: Any) -> None:
+    db = hook._open()
+
+    def define(name: str, count: int, function: Any, deterministic: bool = False) -> None:
+        def unless_replayed(*arguments: object) -> Any:
+            if isinstance(db, Writer) and ((recording := recording_of(db)) is None or recording._running):
+                db.refusal = refused(f"{name}() in a statement that writes", "choose the value in Python")
+                raise db.refusal
+            return function(*arguments)
+
+        if deterministic:
+            hook.create_function(name, count, function)
+        else:  # The hook would call it deterministic, and order_by("?") would then get one value for all rows.
+            sqlite3.Connection.create_function(db, name, count, unless_replayed)
+
+    with closing(sqlite3.connect(":memory:")) as plain:  # Django asks it which functions SQLite lacks.
+        register(SimpleNamespace(create_function=define, create_aggregate=hook.create_aggregate, execute=plain.execute))
+    db.has_django_functions = True

@@ -1,0 +1,85 @@
+"""Django's connection for one proposal or query. Its transactions are savepoints within the loan."""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from django.db.backends.sqlite3 import base, introspection
+
+from ...runtime.embedding.sqlite.alchemy.driver import Driver, _Cursor
+from ...runtime.embedding.sqlite.statements import OWN_PREFIX, refused
+from ...runtime.embedding.sqlite.writer import Writer
+from .base import Features
+
+_INSPECTION = re.compile(r'PRAGMA (table_x?info|index_(?:list|info)|foreign_key_(?:list|check))(?:\("(.*)"\))?')
+
+
+class Cursor(_Cursor):
+    def execute(self, sql: str, parameters: Any = None) -> Any:
+        if match := _INSPECTION.fullmatch(sql):
+            return super().execute(f"SELECT * FROM pragma_{match[1]}(?)", (match[2],))
+        return super().execute(sql) if parameters is None else super().execute(_marked(sql, parameters), parameters)
+
+    def executemany(self, sql: str, rows: Any) -> Any:
+        return self._cursor.executemany(_marked(sql, next(iter(rows := list(rows)), ())), rows)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.fetchone, None)
+
+
+def _marked(sql: str, parameters: Any) -> Any:
+    names = list(parameters) if isinstance(parameters, Mapping) else None
+    return base.SQLiteCursorWrapper.convert_query(None, sql, param_names=names)
+
+
+class Introspection(introspection.DatabaseIntrospection):  # type: ignore[misc]  # Django has no types.
+    def get_table_list(self, cursor: Any) -> list[Any]:
+        return [table for table in super().get_table_list(cursor) if not table.name.startswith(OWN_PREFIX)]
+
+
+class Lent(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
+    features_class, introspection_class = Features, Introspection
+
+    def __init__(self, driver: Driver, settings: Mapping[str, Any], alias: str) -> None:
+        super().__init__(settings, alias)
+        self.connection, self.autocommit, self._checks_keys = driver, True, True
+        self._savepoint, self._savepoint_commit = driver.savepoint, driver.release
+        self._savepoint_rollback, self._start_transaction_under_autocommit = driver.rollback_to, driver.commit
+
+    def create_cursor(self, name: str | None = None) -> Cursor:
+        return Cursor(self.connection)
+
+    def _set_autocommit(self, autocommit: bool) -> None:
+        if self.autocommit and not autocommit:
+            self.connection.commit()
+
+    def _rollback(self) -> None:
+        if not self.autocommit:
+            self.connection.rollback()
+
+    def close(self) -> None:
+        """The connection is only lent, and stays open."""
+
+    ensure_connection = close
+
+    def on_commit(self, func: Any, robust: bool = False) -> None:
+        if isinstance(self.connection.db, Writer):
+            raise refused("transaction.on_commit", "apply can run again, or never commit; enqueue an effect instead")
+        super().on_commit(func, robust)
+
+    def disable_constraint_checking(self) -> bool:
+        """The machine checks the keys at the end. Unlike Django, it does not blame a migration for old orphans."""
+        self._checks_keys = False
+        return True
+
+    def enable_constraint_checking(self) -> None:
+        self._checks_keys = True
+
+    def check_constraints(self, table_names: list[str] | None = None) -> None:
+        if self._checks_keys:
+            super().check_constraints(table_names)
+
+
+# Django refuses these calls on the thread of an event loop, which is where a simulation runs its machines.
+for _name in ("cursor", "commit", "rollback", "savepoint", "savepoint_commit", "savepoint_rollback"):
+    setattr(Lent, _name, getattr(Lent, _name).__wrapped__)

@@ -1,0 +1,45 @@
+"""Does what ``manage.py migrate`` does, but up to named migrations of several applications, and only forwards."""
+
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from typing import Any
+
+from django.apps import apps
+from django.core.management.sql import emit_post_migrate_signal, emit_pre_migrate_signal
+from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.loader import MigrationLoader
+from django.utils.module_loading import module_has_submodule
+
+from ...base.errors import ConfigurationError
+from ...runtime.embedding.sqlite.statements import fingerprint
+
+
+def migration(names: Sequence[str]) -> Callable[[Any, object], None]:
+    def migrate(connection: Any, context: object) -> None:
+        for app in apps.get_app_configs():
+            if module_has_submodule(app.module, "management"):  # It may connect receivers.
+                import_module(".management", app.name)
+        executor = MigrationExecutor(connection)
+        executor.loader.check_consistent_history(connection)
+        targets = [key for key in _keys(executor.loader, names) if key not in executor.loader.applied_migrations]
+        plan = [(each, False) for each, backwards in executor.migration_plan(targets) if not backwards]
+        state = executor._create_project_state(with_applied_migrations=True)
+        emit_pre_migrate_signal(0, False, connection.alias, apps=state.apps, plan=plan)
+        state = executor.migrate(targets, plan=plan, state=state.clone())
+        state.clear_delayed_apps_cache()
+        emit_post_migrate_signal(0, False, connection.alias, apps=state.apps, plan=plan)
+
+    _keys(MigrationLoader(None), names)
+    vars(migrate)["_fingerprint"] = fingerprint(repr(sorted(names)))
+    return migrate
+
+
+def _keys(loader: Any, names: Sequence[str]) -> list[tuple[str, str]]:
+    """The loader knows either a squashed migration or those that it replaces, and each stands for the other."""
+    known = {old: new for new, each in loader.replacements.items() for old in each.replaces}
+    known |= {new: each.replaces[-1] for new, each in loader.replacements.items()}
+    known |= {key: key for key in loader.graph.nodes}
+    by_name = {".".join(name): key for name, key in known.items()}
+    if unknown := [name for name in names if name not in by_name] if names else ["without a name"]:
+        raise ConfigurationError(f"Django has no migration {unknown[0]}", next_step='name it as in "shop.0001_initial"')
+    return [by_name[name] for name in names]

@@ -1,0 +1,54 @@
+"""The functions that an application calls. They can be imported without Django."""
+
+from __future__ import annotations
+
+import inspect
+import sqlite3
+from collections.abc import Callable
+from functools import update_wrapper
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from ...base.errors import ConfigurationError
+from ...runtime.embedding.machine_codecs import _function_of
+from ...runtime.embedding.protocols import ApplyContext
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+def with_django(function: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[sqlite3.Connection, P], R]:
+    """Let an ``apply``, a migration or a query of a :class:`SqliteMachine` use Django's ORM.
+
+    The function gets Django's connection in place of ``db``. The machine needs ``apply_on="leader"`` and
+    :func:`add_django_functions`, and the database's ``ENGINE`` must be ``"fencepost.django.backend"``.
+    ``atomic`` acts within the proposal. A call with Django's connection in place of ``db`` just calls the function.
+    """
+    from . import loans
+
+    if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+        raise ConfigurationError(f"{function.__name__} is async or a generator", next_step="pass a plain function")
+
+    def call(db: sqlite3.Connection, /, *arguments: P.args, **named: P.kwargs) -> R:
+        return loans.run(db, lambda connection: function(connection, *arguments, **named))
+
+    update_wrapper(call, _function_of(function))  # The codecs come from the annotations.
+    vars(call)["__signature__"] = inspect.signature(function)
+    return call
+
+
+def django_migration(*names: str) -> Callable[[sqlite3.Connection, ApplyContext], object]:
+    """A migration of a :class:`SqliteMachine` that applies Django's migrations, named as in ``"shop.0002_note"``.
+
+    It also applies those on which they depend, and skips those that the database has. It never goes backwards.
+    Raises :class:`ConfigurationError` for a name that the project lacks.
+    """
+    from .migrating import migration
+
+    return with_django(migration(names))
+
+
+def add_django_functions(db: sqlite3.Connection) -> None:
+    """The ``on_connect`` of a :class:`SqliteMachine` that runs Django. It adds the functions that Django's SQL uses."""
+    from .functions import add
+
+    add(db)
