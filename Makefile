@@ -10,6 +10,7 @@
 #   make outbox    100,000 commands and transactions, and 20 releases, under faults; build/outbox.json
 #   make judge     a shop on real processes under faults, judged from outside; see ARGS=--help
 #   make store     a store on SQLite in five processes, under faults and an upgrade; see ARGS=--help
+#   make programs  other people's programs in three processes, under kills and a migration; installs them in build/
 #   make releases  careless releases of an embedded program, simulated: 100 seeds; see ARGS=--help
 #   make bank      20,000 withdrawals of examples/bank in five processes, under faults; see ARGS=--help
 #   make log       a Log under faults, simulated and in five processes; see ARGS=--help
@@ -35,7 +36,7 @@ TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-all verify fix prove endure outbox judge store releases bank log compat baseline soak stack bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox judge store programs releases bank log compat baseline soak stack bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -85,6 +86,10 @@ judge: $(VENV)/dev.stamp
 
 store: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.store $(ARGS)
+	@$(TOOK)
+
+programs: $(VENV)/dev.stamp
+	$(VENV)/bin/pytest -m endure -s tests/programs $(ARGS)
 	@$(TOOK)
 
 releases: $(VENV)/dev.stamp

@@ -1,0 +1,1 @@
+"""Long tests that install other people's programs, and run them unchanged on three processes: `make programs`."""
