@@ -11,16 +11,12 @@ from ...runtime.embedding.sqlite.statements import refused
 from ...runtime.embedding.sqlite.writer import Writer
 
 
-def recording_of(db: sqlite3.Connection) -> Any:
-    return getattr(vars(db).get("run"), "__self__", None)
-
-
 def add(hook: Any) -> None:
     db = hook._open()
 
     def define(name: str, count: int, function: Any, deterministic: bool = False) -> None:
         def unless_replayed(*arguments: object) -> Any:
-            if isinstance(db, Writer) and ((recording := recording_of(db)) is None or recording._running):
+            if isinstance(db, Writer) and (not db.is_recording or vars(db)["run"].__self__._running):
                 db.refusal = refused(f"{name}() in a statement that writes", "choose the value in Python")
                 raise db.refusal
             return function(*arguments)

@@ -12,7 +12,6 @@ from ...runtime.embedding.sqlite.alchemy.driver import Driver
 from ...runtime.embedding.sqlite.connection import Connection
 from ...runtime.embedding.sqlite.statements import refused
 from ...runtime.embedding.sqlite.writer import Writer
-from .functions import recording_of
 from .lent import Lent
 
 R = TypeVar("R")
@@ -28,7 +27,7 @@ def run(db: object, function: Callable[[Any], R]) -> R:
         raise ConfigurationError(f"{len(aliases)} databases have the ENGINE {__package__}", next_step="give it to one")
     if not hasattr(db, "has_django_functions"):
         raise ConfigurationError("Django's SQL functions are missing", next_step="pass on_connect=add_django_functions")
-    if isinstance(db, Writer) and recording_of(db) is None:
+    if isinstance(db, Writer) and not db.is_recording:
         raise refused("Django's ORM on every node", 'the replicas would differ; pass apply_on="leader"')
     if apps.is_installed("django.contrib.contenttypes"):  # It may hold a row that was rolled back.
         apps.get_model("contenttypes", "ContentType").objects.clear_cache()
