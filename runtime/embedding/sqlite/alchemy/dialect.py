@@ -11,6 +11,7 @@ from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.util import OrderedSet
 
 from ..statements import OWN_PREFIX, OWN_TRANSACTIONS, refused
+from .defaults import ExecutionContext
 
 URL = "sqlite+fencepost://"
 _REFLECTION = re.compile(r'PRAGMA "?(main|temp)"?\.(table_x?info|index_list|index_x?info|foreign_key_list)\("(.*)"\)')
@@ -18,6 +19,7 @@ _REFLECTION = re.compile(r'PRAGMA "?(main|temp)"?\.(table_x?info|index_list|inde
 
 class Dialect(SQLiteDialect_pysqlite):
     supports_statement_cache = True
+    execution_ctx_cls = ExecutionContext
 
     def on_connect(self) -> Any:
         """Every connection already has the functions that SQLAlchemy would add."""

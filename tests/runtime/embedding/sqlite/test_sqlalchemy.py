@@ -7,6 +7,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from functools import partial
 
 import pytest
 from sqlalchemy import (
+    JSON,
     Column,
     ForeignKey,
     Index,
@@ -21,6 +23,7 @@ from sqlalchemy import (
     MetaData,
     NullPool,
     Table,
+    Uuid,
     create_engine,
     event,
     exc,
@@ -29,9 +32,11 @@ from sqlalchemy import (
     inspect,
     select,
     text,
+    update,
 )
 from sqlalchemy.ext.automap import automap_base
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+from structlog.testing import capture_logs
 
 from fencepost import (
     ApplyContext,
@@ -48,7 +53,8 @@ from fencepost import (
 from fencepost.jepsen.cluster.local import free_port
 from fencepost.runtime.embedding.applying.builds import build_of
 from fencepost.runtime.embedding.machine_codecs import codecs_of
-from fencepost.runtime.embedding.sqlite.alchemy import sessions
+from fencepost.runtime.embedding.sqlite.alchemy import defaults, sessions
+from fencepost.testing import check_state_machine
 
 from .support import CONTEXT, batch, column, opened, written
 
@@ -378,6 +384,71 @@ def test_codecs_and_build_come_from_the_function(tmp_path, monkeypatch, apply):
     assert build(apply) == before != build(other)
     monkeypatch.setattr(sessions, "LIBRARY", "another")
     assert build(apply) != before
+
+
+@pytest.fixture
+def keys(machine, monkeypatch):
+    """A table with each kind of default. It is a new object, so none of its statements has been compiled."""
+    monkeypatch.setattr(defaults, "_warned", set())
+    table = Table(
+        "keys",
+        MetaData(),
+        Column("id", Integer, primary_key=True),
+        Column("key", Uuid, default=uuid.uuid4),
+        Column("changed", Uuid, onupdate=uuid.uuid4),
+        Column("constant", Integer, default=7, onupdate=8),
+        Column("empty", JSON, default=dict),
+        Column("in_sql", Integer, default=func.abs(-1), onupdate=func.abs(-2)),
+    )
+    batch(machine, with_session(lambda session: table.create(session.connection())))
+    return table
+
+
+def warnings_of(machine, *statements):
+    with capture_logs() as logs:
+        for statement in statements:
+            machine.apply(CONTEXT, with_session(lambda session, each=statement: session.execute(each).close()))
+    assert all(each["log_level"] == "warning" and 'apply_on="leader"' in each["next_step"] for each in logs)
+    return [(each["column"], each["option"]) for each in logs]
+
+
+@pytest.mark.parametrize("rows", [{}, [{"id": 1}, {"id": 2}]])
+def test_default_that_python_computes_is_warned_of_once(machine, keys, rows):
+    assert warnings_of(machine, insert(keys).values(key=uuid.UUID(int=1), id=0), select(keys)) == []
+    assert warnings_of(machine, insert(keys).values(rows), insert(keys), insert(keys)) == [("keys.key", "default")]
+    assert warnings_of(machine, *[update(keys).values(empty=[])] * 2) == [("keys.changed", "onupdate")]
+
+
+def test_default_of_a_model_is_warned_of_in_a_flush(machine, keys):
+    (base := automap_base(metadata=keys.metadata)).prepare()
+    with capture_logs() as logs:
+        batch(machine, with_session(lambda session: session.add_all([base.classes["keys"]() for _ in range(3)])))
+    assert [(each["event"], each["column"]) for each in logs] == [("default_computed_in_python", "keys.key")]
+
+
+def test_default_is_not_warned_of_in_a_query_or_on_the_leader_alone(machine, keys):
+    with capture_logs() as logs, machine.view() as db, pytest.raises(exc.NotSupportedError):
+        with_session(lambda session: session.execute(insert(keys)))(db)
+    with machine._recording(1 << 20):
+        assert logs == warnings_of(machine, insert(keys)) == []
+    assert warnings_of(machine, insert(keys)) == [("keys.key", "default")]
+
+
+@pytest.mark.parametrize(("apply_on", "count"), [("all", 1), ("leader", 0)])
+def test_check_of_the_machine_warns_at_most_once(monkeypatch, apply_on, count):
+    monkeypatch.setattr(defaults, "_warned", set())
+    table = Table("sevens", MetaData(), Column("value", Integer, default=lambda: 7))
+
+    @with_session
+    def add(session, context, unused: int) -> None:
+        session.execute(insert(table))
+
+    def make(path):
+        return SqliteMachine(path, schema=schema_sql(table.metadata), apply=add, apply_on=apply_on)
+
+    with capture_logs() as logs:
+        check_state_machine(make, [1, 2], other_processes=False)
+    assert [each["event"] for each in logs if each["log_level"] == "warning"] == ["default_computed_in_python"] * count
 
 
 def test_mistakes_are_named(tmp_path):
