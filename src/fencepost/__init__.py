@@ -110,7 +110,7 @@ _NAMES_BY_MODULE = {
     ".runtime.embedding.node": ["Node"],
     ".runtime.embedding.protocols": ["ApplyContext", "DiskStateMachine", "StateMachine"],
     ".runtime.embedding.settings": ["NodeSettings"],
-    ".runtime.embedding.sqlite.alchemy.public": ["schema_sql", "with_session"],
+    ".runtime.embedding.sqlite.alchemy.public": ["alembic_upgrade", "schema_sql", "with_session"],
     ".runtime.embedding.sqlite.machine": ["SqliteMachine"],
     ".runtime.embedding.values": ["Applied", "Committed", "Leadership", "LogEntry", "NodeStatus"],
     ".runtime.sources.enqueue": ["enqueue", "enqueue_async", "enqueue_cancel", "enqueue_cancel_async"],

@@ -112,6 +112,7 @@ from .runtime.embedding.protocols import (
     StateMachine as StateMachine,
 )
 from .runtime.embedding.settings import NodeSettings as NodeSettings
+from .runtime.embedding.sqlite.alchemy.public import alembic_upgrade as alembic_upgrade
 from .runtime.embedding.sqlite.alchemy.public import schema_sql as schema_sql
 from .runtime.embedding.sqlite.alchemy.public import with_session as with_session
 from .runtime.embedding.sqlite.machine import SqliteMachine as SqliteMachine

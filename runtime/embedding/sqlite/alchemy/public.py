@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import inspect
+import os
 import sqlite3
 from collections.abc import Callable
 from functools import update_wrapper
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from .....base.errors import ConfigurationError
 from ...machine_codecs import _function_of
+from ...protocols import ApplyContext
 
 if TYPE_CHECKING:
+    from alembic.config import Config
     from sqlalchemy import MetaData
     from sqlalchemy.orm import Session
 
@@ -26,6 +29,8 @@ def with_session(function: Callable[Concatenate[Session, P], R]) -> Callable[Con
     The session is new for each call, and is flushed when the function returns. ``commit``, ``rollback`` and
     ``begin_nested`` act within the proposal, also on what it has enqueued: an exception still undoes all of it.
     A call with a session in place of ``db`` uses that session.
+
+    Unless the machine has ``apply_on="leader"``, the first use of a column default that Python computes logs a warning.
     """
     _require_sqlalchemy()
     from . import sessions
@@ -51,6 +56,24 @@ def schema_sql(metadata: MetaData) -> str:
     from .dialect import creating
 
     return creating(metadata)
+
+
+def alembic_upgrade(
+    scripts: str | os.PathLike[str] | Config, revision: str, **options: Any
+) -> Callable[[sqlite3.Connection, ApplyContext], None]:
+    """A migration that upgrades to an Alembic revision, for a :class:`SqliteMachine` with ``apply_on="leader"``.
+
+    ``scripts`` is the folder that has ``env.py``, or Alembic's ``Config``. ``revision`` is a whole id. ``env.py`` is
+    not run, so pass as ``options`` what it gives to ``context.configure``, such as ``version_table``.
+
+    If the database has tables but no recorded revision, as in a test, it counts as being just before this one. So give
+    each revision a migration of its own. Raises :class:`ConfigurationError`.
+    """
+    if find_spec("alembic") is None:
+        raise ConfigurationError("Alembic is not installed", next_step="pip install alembic")
+    from .revisions import Upgrade
+
+    return Upgrade(scripts, revision, options)
 
 
 def _require_sqlalchemy() -> None:

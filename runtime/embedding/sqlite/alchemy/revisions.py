@@ -1,0 +1,132 @@
+"""Runs Alembic's revisions on the connection of a migration. The project's ``env.py`` would open a file of its own."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from functools import partial
+from typing import Any
+
+import sqlalchemy
+from alembic.config import Config
+from alembic.runtime.environment import EnvironmentContext
+from alembic.runtime.migration import MigrationContext, MigrationStep, RevisionStep
+from alembic.script import ScriptDirectory
+from alembic.util import CommandError, to_tuple
+from sqlalchemy.dialects import registry
+from sqlalchemy.pool import NullPool
+
+from .....base.errors import ConfigurationError
+from ...protocols import ApplyContext
+from ..connection import Connection
+from ..statements import fingerprint, refused
+from ..writer import Writer
+from .dialect import Dialect
+from .driver import Driver
+
+_URL = "sqlite+fencepost_revision://"
+_ONE_AT_A_TIME = threading.Lock()
+"""``alembic.op`` and ``alembic.context`` are global, and a process can run several nodes."""
+_BEGINS = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
+_SWITCHES_KEYS = re.compile(r"\s*PRAGMA\s+foreign_keys\s*=\s*\w+[\s;]*", re.IGNORECASE)
+
+
+class Upgrade:
+    def __init__(self, scripts: str | os.PathLike[str] | Config, revision: str, options: dict[str, Any]) -> None:
+        self._revision, self._options = revision, options
+        self._config = scripts if isinstance(scripts, Config) else _config_of(scripts)
+        try:
+            self._scripts = ScriptDirectory.from_config(self._config)
+            found = {each.revision: each for each in self._scripts.walk_revisions()}.get(revision)
+        except CommandError as error:
+            remedy = "pass the folder that has env.py"
+            raise ConfigurationError(f"the revisions cannot be loaded: {error}", next_step=remedy) from error
+        if found is None:
+            remedy = "pass the whole id, because a migration must always mean the same"
+            raise ConfigurationError(f"{self._scripts.dir} has no revision with the id {revision!r}", next_step=remedy)
+        self._parents = (*to_tuple(found.down_revision, ()), *to_tuple(found.dependencies, ()))
+        self._fingerprint = fingerprint(f"ALEMBIC '{revision}'")
+
+    def __call__(self, db: Any, context: ApplyContext) -> None:
+        if not (isinstance(db, Writer) and db.is_recording):
+            why = "Alembic takes constraints from sets, so each node could create another table"
+            raise refused('an Alembic revision without apply_on="leader"', why)
+        engine = sqlalchemy.create_engine(_URL, creator=partial(_Driver, db), poolclass=NullPool)
+        environment = EnvironmentContext(self._config, self._scripts, fn=self._steps, destination_rev=self._revision)
+        with _ONE_AT_A_TIME, environment, engine.connect() as connection:
+            has_tables = bool(sqlalchemy.inspect(engine).get_table_names())
+            environment.configure(connection, **self._options)
+            migration = environment.get_context()
+            # The tests of a program begin with its schema and no rows, so there the table of versions is empty.
+            if has_tables and self._parents and not migration.get_current_heads():
+                migration.stamp(self._scripts, self._parents)  # type: ignore[arg-type]  # It takes several too.
+            with environment.begin_transaction():
+                environment.run_migrations()
+            connection.commit()
+
+    def _steps(self, heads: tuple[str, ...], migration: MigrationContext) -> list[RevisionStep]:
+        missing = list(self._scripts.iterate_revisions(self._revision, heads, implicit_base=True))
+        return [MigrationStep.upgrade_from_script(self._scripts.revision_map, each) for each in reversed(missing)]
+
+
+def _config_of(folder: str | os.PathLike[str]) -> Config:
+    config = Config()
+    config.set_main_option("script_location", os.fspath(folder).replace("%", "%%"))
+    return config
+
+
+class _Driver(Driver):
+    """A revision may open several connections, for example to inspect the engine. All of them use the one writer.
+
+    As in ``sqlite3``, a transaction begins only before a change of rows. So closing a connection that has only read
+    does not undo what another one has done meanwhile.
+    """
+
+    def __init__(self, db: Connection) -> None:
+        super().__init__(db)
+        self.release()
+        self.autocommits = False
+
+    def begin(self) -> None:
+        if not self._savepoints:
+            self.savepoint("revision")
+
+    def commit(self) -> None:
+        if self._savepoints:
+            self.release("revision")
+            self._savepoints.clear()
+
+    def rollback(self) -> None:
+        if self._savepoints:
+            self.rollback_to("revision")
+            self.commit()
+
+
+class RevisionDialect(Dialect):
+    supports_statement_cache = True
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        dbapi_connection.autocommits = level == "AUTOCOMMIT"
+
+    def do_savepoint(self, connection: Any, name: str) -> None:
+        connection.connection.begin()
+        super().do_savepoint(connection, name)
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        # Foreign keys are off throughout a migration, and are checked at its end.
+        if not _SWITCHES_KEYS.fullmatch(statement):
+            _begin_for(statement, context)
+            super().do_execute(cursor, statement, parameters, context)
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        _begin_for(statement, context)
+        super().do_executemany(cursor, statement, parameters, context)
+
+
+def _begin_for(statement: str, context: Any) -> None:
+    if _BEGINS.match(statement) and not (driver := context.root_connection.connection).autocommits:
+        driver.begin()
+
+
+registry.register("sqlite.fencepost_revision", __name__, "RevisionDialect")
