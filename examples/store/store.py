@@ -25,4 +25,5 @@ def apply(db: Connection, context: ApplyContext, swap: Swap) -> None:
 
 
 def machine(path: Path) -> SqliteMachine[Swap, None]:
-    return SqliteMachine(path, schema="CREATE TABLE store (key TEXT PRIMARY KEY, value TEXT NOT NULL)", apply=apply)
+    schema = "CREATE TABLE store (key TEXT PRIMARY KEY, value TEXT NOT NULL)"
+    return SqliteMachine(path, schema=schema, apply=apply, apply_on="leader")
