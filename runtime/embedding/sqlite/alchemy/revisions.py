@@ -26,8 +26,8 @@ from .dialect import Dialect
 from .driver import Driver
 
 _URL = "sqlite+fencepost_revision://"
-_ONE_AT_A_TIME = threading.Lock()
-"""``alembic.op`` and ``alembic.context`` are global, and a process can run several nodes."""
+_LOCKS: dict[str, threading.Lock] = {}
+"""``alembic.op`` is global, and a process can run several nodes. The lock is made late, after any patch of gevent."""
 _BEGINS = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 _SWITCHES_KEYS = re.compile(r"\s*PRAGMA\s+foreign_keys\s*=\s*\w+[\s;]*", re.IGNORECASE)
 
@@ -54,7 +54,7 @@ class Upgrade:
             raise refused('an Alembic revision without apply_on="leader"', why)
         engine = sqlalchemy.create_engine(_URL, creator=partial(_Driver, db), poolclass=NullPool)
         environment = EnvironmentContext(self._config, self._scripts, fn=self._steps, destination_rev=self._revision)
-        with _ONE_AT_A_TIME, environment, engine.connect() as connection:
+        with _LOCKS.setdefault("op", threading.Lock()), environment, engine.connect() as connection:
             has_tables = bool(sqlalchemy.inspect(engine).get_table_names())
             environment.configure(connection, **self._options)
             migration = environment.get_context()
