@@ -9,18 +9,20 @@ from collections import Counter
 
 from .mutants import MUTANTS, catch
 from .rules import History
-from .run import problem_in
+from .run import LEADER_SEEDS_FROM, problem_in
+
+_FIRST = f'the first seed of each range; those from {LEADER_SEEDS_FROM} have apply_on="leader" (default: %(default)s)'
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.rigs.releases", description=__doc__)
-    parser.add_argument("--first", type=int, default=1, help="the first seed")
-    parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run")
+    parser.add_argument("--first", type=int, nargs="+", default=[1, LEADER_SEEDS_FROM], help=_FIRST)
+    parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run from each")
     parser.add_argument("--trace", action="store_true", help="print the story and the nodes' warnings")
     parser.add_argument("--mutants", action="store_true", help="also plant each fault, and look for a seed that fails")
     asked = parser.parse_args()
     began, failed, seen, excused = time.monotonic(), [], Counter[str](), Counter[str]()
-    seeds = range(asked.first, asked.first + asked.seeds)
+    seeds = [seed for first in asked.first for seed in range(first, first + asked.seeds)]
     for seed in seeds:
         problem = problem_in(seed, history := History())
         if asked.trace:
@@ -36,7 +38,7 @@ def main() -> int:
         if not (caught := catch(mutant, seeds)):
             failed.append(mutant.name)
         print(f"{mutant.name}: {caught or 'missed'}", flush=True)
-    print(f"{asked.seeds} seeds in {time.monotonic() - began:.0f} s; failed: {', '.join(failed) or 'none'}")
+    print(f"{len(seeds)} seeds in {time.monotonic() - began:.0f} s; failed: {', '.join(failed) or 'none'}")
     return bool(failed)
 
 

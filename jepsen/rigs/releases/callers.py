@@ -8,8 +8,8 @@ from uuid import UUID
 from ....base.errors import FencepostError, Outcome
 from ...sim.violation import Violation
 from .fleet import TICK_S, WITHIN_S, Fleet
-from .program import POISON_CENTS
-from .rules import CHANGED_NOTHING, SKIPPED, Payment, Read, glance
+from .program import POISON_CENTS, SHAKY_CENTS
+from .rules import CHANGED_NOTHING, NOT_REPLAYED, SKIPPED, Payment, Read, glance
 
 TIMEOUT_S = 2.0
 
@@ -28,9 +28,24 @@ class Callers:
             if roll < 0.3:
                 await self.read(name)
             elif roll < 0.5 and payments:
-                await self.pay(name, chance.choice(payments[-chance.choice([3, 30, 300]) :]))
+                if (payment := chance.choice(payments[-chance.choice([3, 30, 300]) :])).has_id:
+                    await self.pay(name, payment)
             elif name in self._fleet.nodes:
                 await self.pay(name, self.new_payment(name, is_poison=chance.random() < self._poison_share))
+
+    async def burst(self, name: str, *, shaky_share: float = 0) -> None:
+        """Send payments at the same moment, so that they share batches and depend on each other. Some are repeats."""
+        chance, earlier = self._chance, [each for each in self._history.payments[-40:] if each.has_id]
+        payments: list[Payment] = []
+        for _ in range(chance.choice([4, 10, 32]) if name in self._fleet.programs else 0):
+            if chance.random() < 0.25 and earlier:
+                payments.append(chance.choice(earlier[-chance.choice([2, 40]) :]))
+                continue
+            payments.append(payment := self.new_payment(name, is_poison=chance.random() < self._poison_share / 2))
+            payment.cents = SHAKY_CENTS if chance.random() < shaky_share else payment.cents
+            payment.has_id = chance.random() < 0.85
+            earlier += [payment] * payment.has_id
+        await asyncio.gather(*(self.pay(name, payment) for payment in payments))
 
     def new_payment(self, name: str, *, is_poison: bool = False, is_plain: bool = False, account: str = "") -> Payment:
         """A careless program uses a new kind or field as soon as it has one. UUIDv7s are safe to retry at any age."""
@@ -57,18 +72,23 @@ class Callers:
         )
         payment.open_tries += 1
         try:
-            applied = await self._fleet.nodes[name].propose(command, id=payment.id, timeout_s=TIMEOUT_S)
+            node = self._fleet.nodes[name]
+            applied = await node.propose(command, id=payment.id if payment.has_id else None, timeout_s=TIMEOUT_S)
         except Exception as error:  # A node that stops fails its calls with the program's own exception.
             if isinstance(error, FencepostError) and error.outcome is not Outcome.UNKNOWN:
                 payment.open_tries -= 1
-                if error.code in CHANGED_NOTHING:
+                if NOT_REPLAYED in error.message:
+                    payment.refusals.append(NOT_REPLAYED)
+                elif error.code in CHANGED_NOTHING:
                     payment.answers.append(error.code)
+                    payment.details.add(error.message)
                 elif "skip_entries" in error.message:  # The code is that of a refusal, but the id keeps this answer.
                     payment.answers.append(SKIPPED)
                 elif error.outcome is Outcome.REFUSED:
                     payment.refusals.append(error.code)
             return False
         payment.answers.append((applied.result.position, applied.result.balance))
+        payment.details.add(getattr(applied.result, "stamp", ""))
         self._acknowledged = max(self._acknowledged, applied.result.position)
         return True
 

@@ -20,7 +20,7 @@ from ....base.errors import FencepostError
 from ....raft.core.events import Role
 from ...embedded.cluster import Cluster
 from .majorities import Majorities, Voter
-from .rules import CAUSES, Flaws, History, State
+from .rules import CAUSES, FLIPPED, Flaws, History, State
 
 T = TypeVar("T")
 Traits = frozenset[str]
@@ -61,6 +61,10 @@ class Fleet(Cluster[Any]):
         self.flaws: dict[str, Flaws] = defaultdict(frozenset)
         self.majorities = Majorities(history, asyncio.get_running_loop().time)
         self.cut_off: set[str] = set()
+        self.shaky: set[str] = set()
+        """The nodes on which the SQL function ``echo`` gives another value at each call, or raises."""
+        self.odd: set[str] = set()
+        """The nodes on which it always gives the same wrong value."""
         self.findings: set[str] = set()
         """The causes of the leader's latest findings."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -85,8 +89,8 @@ class Fleet(Cluster[Any]):
         self.majorities.pauses_end()
         if (traits := self.traits[name]) not in self.releases:
             release = self.releases[traits] = load_release(traits, self.folder)
-            release.uniform = self.chance.random
-            release.send = lambda payment, operation: self.history.mails[payment].add(operation)
+            release.uniform, release.clock = self.chance.random, self._read_clock
+            release.send, release.echo = self._send, self._echo
         program = self.programs[name] = self.releases[traits]
         self._options["skip_entries"] = self.skip_entries
         self._running[name] = traits | {"skip"} if self.skip_entries else traits
@@ -108,6 +112,22 @@ class Fleet(Cluster[Any]):
         machine._replace = take_copy
         return machine
 
+    def _read_clock(self) -> float:
+        """No two readings agree, not even at the same moment of virtual time."""
+        return asyncio.get_running_loop().time() + self.chance.uniform(-1, 1)
+
+    def _send(self, mail: str, operation: str) -> None:
+        payment, _, stamp = mail.partition(" ")
+        self.history.mails[payment].add(operation)
+        self.history.stamps_mailed[payment].add(stamp)
+
+    def _echo(self, name: str, text: str) -> str:
+        if name not in self.shaky:
+            return f"{text} on {name}" if name in self.odd else text
+        if self.chance.random() < 0.2:
+            raise ValueError(text)
+        return f"{text} {self.chance.random()}"
+
     def _make_outbox(self) -> Any:
         return self.programs[self._starting].outbox._copy()
 
@@ -126,7 +146,12 @@ class Fleet(Cluster[Any]):
 
     def examine(self, name: str) -> None:
         """Call this when a node's file was changed by anything but its commands."""
-        self.flaws[name] = self.state_of(name).flaws() if self.path_of(name).exists() else frozenset()
+        try:
+            self.flaws[name] = self.state_of(name).flaws() if self.path_of(name).exists() else frozenset()
+        except sqlite3.DatabaseError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT:
+                raise
+            self.flaws[name] = frozenset([FLIPPED])
         self._look()
 
     def is_edited(self, name: str) -> bool:

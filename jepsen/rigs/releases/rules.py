@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from .program import POISON_CENTS
+from .program import POISON_CENTS, SHAKY_CENTS
 
+NOT_REPLAYED = "could not be replayed"
+"""The words of an abandonment after which the id may be used again."""
 ALTERED = "altered"
 """The note of a row that was altered."""
 FLIPPED = "a flipped bit"
 Flaws = frozenset[str]
 """What is wrong with a state, in words that name the table, and that stay the same after more commands."""
-DIFFERING = {"altered", "logic", "fee", "random", "mixed raising", "rollback", "skip"}
+DIFFERING = {"altered", "logic", "fee", "random", "mixed raising", "rollback", "skip", "shaky"}
 CAUSES = {
-    "abandoned": {"raising", "skip", "altered"},
-    "migration-failed": {"bad-migration"},
+    "abandoned": {"raising", "skip", "altered", "shaky"},
+    "migration-failed": {"bad-migration", "shaky-migration"},
     "split": {"split without a majority", "split against the log"},
     "overruled": DIFFERING,
     "diverged": DIFFERING,
@@ -32,6 +34,7 @@ REFUSALS = {
     "OPERATION_ID_REUSED": {"field"},  # A new field changes the encoding of a retry.
     "OPERATION_ID_EXPIRED": {"short retention"},
     "MACHINE_TOO_OLD": {"rollback"},
+    NOT_REPLAYED: {"shaky"},
 }
 CHANGED_NOTHING = {"PROPOSAL_REJECTED", "PROPOSAL_ABANDONED"}
 """The errors that answer an id for good."""
@@ -53,13 +56,16 @@ class State(NamedTuple):
     mailed: list[str]
     rest: list[Any]
     percent: int = 100
+    timers: Sequence[str] = ()
+    """For each timer that was set or has fired, its payment's id and those words."""
 
     @classmethod
     def of(cls, db: sqlite3.Connection) -> State:
         rows = db.execute("SELECT * FROM journal ORDER BY position").fetchall()
-        mailed = [row[0] for row in db.execute("SELECT id FROM mailed ORDER BY rowid")]
+        notes = [row[0] for row in db.execute("SELECT id FROM mailed ORDER BY rowid")]
+        mailed, timers = [each for each in notes if " " not in each], [each for each in notes if " " in each]
         [(percent,)] = db.execute("SELECT percent FROM rates")
-        return cls(glance(db)[1], [Row(*row[:6]) for row in rows], mailed, [row[6:] for row in rows], percent)
+        return cls(glance(db)[1], [Row(*row[:6]) for row in rows], mailed, [row[6:] for row in rows], percent, timers)
 
     def balances_at(self, position: int) -> dict[str, int]:
         return dict.fromkeys("abc", 0) | {row.account: row.balance for row in self.journal[:position]}
@@ -100,6 +106,10 @@ class Payment:
     """The other errors that refuse a try."""
     open_tries: int = 0
     """The tries that may have taken effect."""
+    details: set[str] = field(default_factory=set)
+    """The stamp of each receipt, and the message of each error among the answers."""
+    has_id: bool = True
+    """A payment that is proposed without its id is never retried."""
 
 
 class Read(NamedTuple):
@@ -120,6 +130,7 @@ class History:
     reads: list[Read] = field(default_factory=list)
     mails: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     """By payment, the operation ids under which its mail was sent."""
+    stamps_mailed: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     copies: Counter[str] = field(default_factory=Counter)
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -138,6 +149,7 @@ def false_alarms(history: History) -> Iterator[str]:
             if not REFUSALS.get(code, set()) & history.causes:
                 yield f"refused without a cause: {payment}"
         is_innocent = payment.cents != POISON_CENTS and f"accounts lack {payment.account}" not in history.may_win
+        is_innocent &= payment.cents != SHAKY_CENTS
         is_wrongly_skipped = SKIPPED in payment.answers and "skip" not in history.causes
         if is_wrongly_skipped or (is_innocent and "PROPOSAL_ABANDONED" in payment.answers):
             yield f"abandoned without a cause: {payment}"

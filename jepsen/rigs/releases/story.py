@@ -47,6 +47,27 @@ class Story:
         self.release = fleet.traits["n1"]
         self._alterations: dict[str, str] = {}
 
+    async def tell(self) -> None:
+        fleet = self._fleet
+        for _ in range(self._chance.randint(1, 3)):
+            await self.act()
+            await self._see_release()
+            if "random" in self.release:
+                await until("random values split the replicas", lambda: "split" in fleet.findings)
+                await self._callers.require_service(everywhere=True)
+            elif "split" in fleet.findings and self._chance.random() < 0.5:
+                await self.end_split()
+
+    async def see_consequences(self) -> None:
+        """Wait for what the last payments must still bring about, besides their mails."""
+
+    async def _see_release(self) -> None:
+        await self.complete_release()
+        await self._callers.require_service()
+        if "migration" in self.release:
+            nodes = self._fleet.nodes
+            await until("the version rises", lambda: any(node.status.machine_version == 2 for node in nodes.values()))
+
     async def act(self) -> None:
         """Up to one release, two mishaps and two faults, all at the same time."""
         chance, fleet = self._chance, self._fleet
@@ -69,8 +90,11 @@ class Story:
             # This comes alone, because a node whose outcome nobody can dispute does not verify its checksums.
             flips: list[Event] = [self._flip_bit, partial(self._in_an_outage, self._flip_bit)]
             events = [chance.choice(flips)]
-        events += chance.sample([self._partition, self._kill, self._kill_all], chance.choice([0, 0, 1, 1, 2]))
-        await asyncio.gather(*map(self._later, events))
+        await self._among_faults(*events)
+
+    async def _among_faults(self, *events: Event) -> None:
+        faults = self._chance.sample([self._partition, self._kill, self._kill_all], self._chance.choice([0, 0, 1, 1, 2]))
+        await asyncio.gather(*map(self._later, [*events, *faults]))
 
     async def _later(self, event: Event) -> None:
         await self._pause(3)
@@ -119,9 +143,9 @@ class Story:
         if trait in BINDING:
             await self._deploy(before | {trait})
 
-    async def _fail_migration(self) -> None:
+    async def _fail_migration(self, trait: str = "bad-migration") -> None:
         before, fleet = self.release, self._fleet
-        await self._deploy(before | {"migration", "bad-migration"})
+        await self._deploy(before | {"migration", trait})
         await self.complete_release()
         await until("the failed migration is reported", lambda: "migration-failed" in fleet.findings)
         await self._deploy(self._chance.choice([before, before | {"migration"}]))
@@ -190,8 +214,11 @@ class Story:
             fleet.note(f"{name} is altered: {statement}")
             fleet.examine(name)
 
-    async def _flip_bit(self, name: str = "") -> None:
-        """Change the rate in a running node's file. The next payment reads it, before any scan does."""
+    async def _flip_bit(self, name: str = "", *, in_header: bool = False) -> None:
+        """Change the rate in a running node's file. The next payment reads it, before any scan does.
+
+        With ``in_header``, the bit is in the type of the rate's page, so SQLite refuses to read that page.
+        """
         fleet, name = self._fleet, name or self._victim()
         # A machine does not signal the end of a batch, and polling is free on virtual time.
         while not (fleet.is_up(name) and _is_idle(machine := fleet.machines[name])):  # noqa: ASYNC110 - it has no event
@@ -201,11 +228,12 @@ class Story:
         except StorageError:  # The node is giving out a copy.
             return
         machine._database.writer.own("PRAGMA shrink_memory")
-        if (at := fleet.path_of(name).read_bytes().find(b"the rate\x64")) >= 0:
+        if (at := (content := fleet.path_of(name).read_bytes()).find(b"the rate\x64")) >= 0:
+            at = at - at % int.from_bytes(content[16:18]) if in_header else at + len("the rate")
             self._causes.add("flipped")
             with fleet.path_of(name).open("r+b") as file:
-                file.seek(at + len("the rate"))
-                file.write(b"\x24")
+                file.seek(at)
+                file.write(bytes([content[at] ^ 0x40]))
             fleet.note(f"a bit flips on {name}")
             fleet.majorities.shaken.add(name)
             fleet.examine(name)
