@@ -18,7 +18,7 @@ from .runner import passes, print_note
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.rigs.store", description=__doc__)
-    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3])
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3], help='even ones have apply_on="leader"')
     parser.add_argument("--rounds", type=int, default=6, help="how often a run injects each kind of fault")
     parser.add_argument("--keep", action="store_true", help="also keep the files of a run that passes")
     parser.add_argument("--mistakes", nargs="+", choices=MISTAKES, help="make only the careless runs, with only these")

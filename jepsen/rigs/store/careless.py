@@ -4,6 +4,7 @@ They come one at a time, with crashes in between. After every step, writes must 
 After every mistake, all nodes must serve the same rows. A mistake counts only once its effect was seen.
 
 While two releases compute different outcomes, only the nodes of one can serve, and they may stay a minority.
+With ``apply_on="leader"``, no release may make a node differ.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from . import store
 from .clients import KEYS, Clients
 from .nemesis import Nemesis
 from .programs import NODES, WITHIN_S, Refused, Unanswered
-from .releases import GAVE_WAY, Deployment
+from .releases import Deployment
 
 MISTAKES = ("raising", "migration", "kind", "field", "logic", "sqlite", "used_row", "unused_row")
 MAJORITY = len(NODES) // 2 + 1
@@ -104,10 +105,12 @@ class CarelessClients(Clients):
 
 class Mistakes:
     def __init__(
-        self, programs: Deployment, clients: CarelessClients, nemesis: Nemesis, seed: int, note: Callable[[str], None]
+        self, programs: Deployment, clients: CarelessClients, nemesis: Nemesis, seed: int, note: Callable[[str], None], *, on_leader: bool,
     ) -> None:
         self._programs, self._clients, self._nemesis, self._note = programs, clients, nemesis, note
         self._chance = random.Random(f"mistakes {seed}")
+        self._on_leader = on_leader
+        self._altered: set[str] = set()
 
     async def make(self, mistakes: Sequence[str]) -> None:
         """Make these mistakes in random order. After each, a node loses its file and has to rebuild it."""
@@ -121,11 +124,15 @@ class Mistakes:
         await self._nemesis.progress()
         for name in self._chance.sample(mistakes, len(mistakes)):
             self._note(f"mistake {name}")
+            before, self._altered = {node: self._programs.differences(node) for node in self._programs.nodes}, set()
             await ways[name]()
             await self._clients.see_all_alike()
             self._nemesis.counts[name] += 1
             await self._nemesis.inject("lose_state")
             await self._clients.see_all_alike()
+            differing = {node for node, times in before.items() if self._programs.differences(node) > times}
+            if self._on_leader and (sound := sorted(differing - self._altered)):
+                raise CheckFailed(f"{name} has made {', '.join(sound)} differ, although only the leader runs apply")
         await self._see_findings(
             lambda causes: causes <= {"abandoned", "migration-failed", "overruled"}, "no split and no stalled node"
         )
@@ -183,11 +190,11 @@ class Mistakes:
 
     async def _change_outcomes(self, change: str) -> None:
         """The release computes other prices. It reaches some nodes, is rolled back, and then reaches all."""
-        nodes, before = self._some(self._chance.randint(1, 3)), len(self._programs.events(GAVE_WAY))
+        nodes, before = self._some(self._chance.randint(1, 3)), self._programs.differences()
         await self._roll(add={change}, nodes=nodes)
         await self._roll(drop={change}, nodes=nodes)
         await self._roll(add={change})
-        if len(self._programs.events(GAVE_WAY)) == before:
+        if self._programs.differences() == before and not self._on_leader:
             raise CheckFailed(f"no node has noticed the change of {change}")
 
     async def _alter(self, row: str) -> None:
@@ -196,7 +203,8 @@ class Mistakes:
         Writes pause meanwhile. Otherwise the node would fall behind, and a snapshot would replace the altered file.
         """
         programs, node = self._programs, (await self._nemesis.minority(row))[0]
-        before, restarted = len(programs.events(GAVE_WAY, node)), [node] if row == "unused_row" else []
+        before, restarted = programs.differences(node), [node] if row == "unused_row" else []
+        self._altered.add(node)
         for _ in range(ALTERATIONS_MAX):
             self._note(f"alter {node}")
             self._clients.may_write.clear()
@@ -209,7 +217,7 @@ class Mistakes:
             self._clients.may_write.set()
             await self._goes_on()
             await self._clients.see_all_alike()
-            if len(programs.events(GAVE_WAY, node)) > before:
+            if programs.differences(node) > before:
                 return
         raise CheckFailed(f"{node} has not noticed that its file was altered")
 
@@ -251,7 +259,8 @@ class Mistakes:
                 await self._goes_on(1 if self._outcomes_differ() else MAJORITY)
 
     def _outcomes_differ(self) -> bool:
-        return len({changes & _OTHER_OUTCOMES for changes in self._programs.changes.values()}) > 1
+        programs = {changes & _OTHER_OUTCOMES for changes in self._programs.changes.values()}
+        return len(programs) > 1 and not self._on_leader
 
     async def _goes_on(self, serving: int = MAJORITY) -> None:
         await self._nemesis.progress(STEP_COMMANDS)

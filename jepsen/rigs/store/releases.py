@@ -21,6 +21,7 @@ from .serving import TOO_OLD
 
 GAVE_WAY = "state_differs"
 """The event that a node logs when it finds its state wrong."""
+NOT_REPLAYED = "could not be replayed"
 _APPLY = '    db.execute("UPDATE counter'
 _PROPOSE = "        try:\n            applied"
 
@@ -122,12 +123,18 @@ class Deployment(Programs):
             self.environment |= _preload(self._libraries["sqlite" in changes])
             super().start(node)
 
+    def differences(self, *nodes: str) -> int:
+        """How often these nodes, by default all, have found their state wrong, or could not replay the leader's SQL."""
+        failures = [each for each in self.events("apply_failed", *nodes) if NOT_REPLAYED in each["error"]]
+        return len(self.events(GAVE_WAY, *nodes) + failures)
+
     def errors(self) -> list[str]:
         return self._stops + super().errors()
 
     def _is_expected(self, error: dict[str, Any]) -> bool:
-        if error["event"] == "apply_failed":
-            return any(word in error["error"] for word in ("dozen", "gross", "UNIQUE constraint failed: index 'one'"))
+        if error["event"] in ("apply_failed", "apply_raised"):
+            words = ("dozen", "gross", "UNIQUE constraint failed: index 'one'", NOT_REPLAYED)
+            return any(word in error["error"] for word in words)
         if error["event"] == "needs_attention":
             return error["cause"] in ("abandoned", "migration-failed", "node-stalled", "overruled")
         return error["event"] in (GAVE_WAY, "applying_stalled", TOO_OLD)

@@ -20,12 +20,17 @@ from .rules import check_coverage, check_migration, check_state
 from .runner import Outcome, read_tables, running
 
 
+def is_on_leader(seed: int) -> bool:
+    """Whether this seed has ``apply_on="leader"``, with a clock and ``uuid4`` in ``apply``."""
+    return seed % 2 == 0
+
+
 def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelude: str = "") -> Outcome:
     """Every fault ``rounds`` times, and a rolling upgrade. Raises :class:`CheckFailed` if the run cannot finish."""
     programs = Programs(folder, store.__name__, prelude=prelude)
     clients = Clients(programs, seed, "linearizable")
     counts = asyncio.run(_drive(programs, clients, seed, lambda nemesis: nemesis.run(nemesis.plan(rounds)), note))
-    return _judge(programs, clients, counts, migrates=True)
+    return _judge(programs, clients, counts, seed, migrates=True)
 
 
 def run_careless(
@@ -41,10 +46,11 @@ def run_careless(
     clients = CarelessClients(programs, seed)
 
     async def disturb(nemesis: Nemesis) -> None:
-        await Mistakes(programs, clients, nemesis, seed, note).make(mistakes)
+        await Mistakes(programs, clients, nemesis, seed, note, on_leader=is_on_leader(seed)).make(mistakes)
 
     counts = asyncio.run(_drive(programs, clients, seed, disturb, note))
-    return _judge(programs, clients, counts + Counter(restarts=programs.restarts.total()), "migration" in mistakes)
+    counts["restarts"] = programs.restarts.total()
+    return _judge(programs, clients, counts, seed, "migration" in mistakes)
 
 
 def run_control(folder: Path, seed: int, note: Callable[[str], None]) -> Outcome:
@@ -62,6 +68,7 @@ async def _drive(
     disturb: Callable[[Nemesis], Awaitable[None]],
     note: Callable[[str], None],
 ) -> Counter[str]:
+    programs.environment[store.APPLY_ON] = "leader" if is_on_leader(seed) else "all"
     async with running(programs, seed, lambda: len(clients.answers), note) as (nemesis, group):
         working = group.create_task(clients.run())
         await disturb(nemesis)
@@ -72,13 +79,14 @@ async def _drive(
     return nemesis.counts + clients.counts
 
 
-def _judge(programs: Programs, clients: Clients, counts: Counter[str], migrates: bool) -> Outcome:
+def _judge(programs: Programs, clients: Clients, counts: Counter[str], seed: int, migrates: bool) -> Outcome:
+    applied, on_leader = clients.applied(), is_on_leader(seed)
     files = {node: read_tables(programs.state_folder(node) / store.FILE, store.TABLES) for node in programs.nodes}
     history, violations = _check_history(programs.folder, clients, "ok")
-    violations += [*check_state(files, clients.applied()), *programs.errors(), *check_coverage(counts)]
+    violations += [*check_state(files, applied, on_leader=on_leader), *programs.errors(), *check_coverage(counts)]
     if migrates:
         migrated_at = {line["index"] for line in programs.events("store_migrated")}
-        violations += check_migration(files["n1"], clients.applied(), migrated_at)
+        violations += check_migration(files["n1"], applied, migrated_at, on_leader=on_leader)
     return Outcome(history, violations, counts)
 
 

@@ -8,8 +8,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
+import time
 from sqlite3 import Connection
 from typing import Any
+from uuid import uuid4
 
 import msgspec
 
@@ -17,13 +20,15 @@ from fencepost import ApplyContext, Node, ProposalAbandoned, ProposalRejected, S
 
 from .serving import arguments, serve
 
+APPLY_ON = "STORE_APPLY_ON"
+ON_LEADER = os.environ.get(APPLY_ON) == "leader"
 FILE = "store.db"
 TIMEOUT_S = 1.0
 SCHEMA = """
 CREATE TABLE registers (key TEXT PRIMARY KEY, value INTEGER);
 CREATE TABLE counter (changes INTEGER);
 INSERT INTO counter VALUES (0);
-CREATE TABLE journal (log_index INTEGER, time_ns INTEGER, value INTEGER, price REAL);
+CREATE TABLE journal (log_index INTEGER, stamp TEXT, value INTEGER, price REAL);
 -- This makes a whole snapshot several chunks long.
 CREATE TABLE ballast (bytes BLOB);
 INSERT INTO ballast VALUES (zeroblob(2500000));
@@ -47,24 +52,31 @@ def get(db: Connection, key: str) -> int | None:
     return None if row is None else int(row[1])
 
 
-def apply(db: Connection, context: ApplyContext, command: Change) -> tuple[int, int, float]:
-    """Returns the counter, the version and the price. It counts first, so that a failure has something to roll back."""
+def stamp_of(context: ApplyContext) -> str:
+    """If only the leader runs the program, no two runs have the same stamp."""
+    return f"{time.time_ns()} {uuid4()}" if ON_LEADER else str(context.time_ns)
+
+
+def apply(db: Connection, context: ApplyContext, command: Change) -> dict[str, Any]:
+    """It counts first, so that a failure has something to roll back."""
+    stamp = stamp_of(context)
     db.execute("UPDATE counter SET changes = changes + 1")
     [(price,)] = db.execute(f"SELECT {PRICE}", (command.value * UNITS[command.unit],))
-    db.execute("INSERT INTO journal VALUES (?, ?, ?, ?)", (context.index, context.time_ns, command.value, price))
+    db.execute("INSERT INTO journal VALUES (?, ?, ?, ?)", (context.index, stamp, command.value, price))
     if command.compares and get(db, command.key) != command.expected:
-        raise ProposalRejected(f"another value at index {context.index}")
+        raise ProposalRejected(f"another value at index {context.index}, {stamp}")
     if context.version == 1:
         db.execute("REPLACE INTO registers (key, value) VALUES (?, ?)", (command.key, command.value))
     else:
         db.execute("REPLACE INTO registers (key, content) VALUES (?, ?)", (command.key, command.value))
-    return db.execute("SELECT changes FROM counter").fetchone()[0], context.version, price
+    [(count,)] = db.execute("SELECT changes FROM counter")
+    return {"index": context.index, "count": count, "version": context.version, "price": price, "stamp": stamp}
 
 
 def migrate(db: Connection, context: ApplyContext) -> None:
     """Rename a column, so that either version's SQL fails on the other's schema, and so does a second migration."""
     db.execute("ALTER TABLE registers RENAME COLUMN value TO content")
-    db.execute("INSERT INTO journal VALUES (?, ?, NULL, NULL)", (context.index, context.time_ns))
+    db.execute("INSERT INTO journal VALUES (?, ?, NULL, NULL)", (context.index, stamp_of(context)))
     # A snapshot may replace this node's file later, but not its log.
     line = json.dumps({"event": "store_migrated", "level": "info", "index": context.index})
     print(line + "\n", end="", flush=True)
@@ -84,7 +96,14 @@ def audit(db: Connection, index: int) -> str:
 def main() -> None:
     asked = arguments()
     migrations = [migrate][: asked.release - 1]
-    machine = SqliteMachine(asked.state / FILE, schema=SCHEMA, apply=apply, migrations=migrations, digest=digest)
+    machine = SqliteMachine(
+        asked.state / FILE,
+        schema=SCHEMA,
+        apply=apply,
+        migrations=migrations,
+        digest=digest,
+        apply_on="leader" if ON_LEADER else "all",
+    )
     node = Node(asked.config, machine)
 
     async def answer(request: dict[str, Any]) -> object:
@@ -100,7 +119,6 @@ def main() -> None:
             return {"rejected": error.message}
         except ProposalAbandoned as error:
             return {"abandoned": error.message}
-        count, version, price = applied.result
-        return {"index": applied.index, "count": count, "version": version, "price": price}
+        return applied.result | {"entry": applied.index}
 
     asyncio.run(serve(node, asked.port, answer))
