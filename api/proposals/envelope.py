@@ -31,6 +31,7 @@ _RESENT_HEAD = _HEAD + b"\x94"  # In msgpack, this byte begins an array of four.
 RECORDED_HEAD = _HEAD + b"\x9a"  # This one begins an array of ten.
 RECORDED_BYTES_MIN = 4500
 """With this much room beside a proposal, an entry can at least say why that proposal has had no effect."""
+NOT_RUN = -1
 NOT_REPLAYED = "its SQL could not be replayed: "
 """How the reason begins if an entry is abandoned, although its proposal has worked on the leader."""
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
@@ -112,7 +113,7 @@ class Recorded(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
     time_ns: int
     """That of its context."""
     status: int
-    """``VOID`` if the leader has not run it, because its id was known."""
+    """A :class:`Status`, or ``NOT_RUN`` if its id was known."""
     result: bytes
     reason: str
     script: bytes
@@ -134,8 +135,6 @@ class Status(IntEnum):
     """The machine rejected the command."""
     ABANDONED = 6
     """``apply`` raised, and the log records that no node applies the command."""
-    VOID = 7
-    """The entry does not count, as if it had not reached the log. Its caller is told to try again, and never this."""
 
 
 APPLIED, REJECTED = int(Status.APPLIED), int(Status.REJECTED)

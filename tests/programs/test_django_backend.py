@@ -28,7 +28,9 @@ def project(tmp_path_factory):
 def test_orm_and_migrations_run_in_the_machine(project):
     shutil.copy(market.HERE / "cases.py", project)
     (project / "conftest.py").write_text("import django\ndjango.setup()\n")
-    market.python(project, "-m", "pytest", "-q", "-W", "error", "-p", "no:schemathesis", "--asyncio-mode=auto", "cases.py")
+    market.python(
+        project, "-m", "pytest", "-q", "-W", "error", "-p", "no:schemathesis", "--asyncio-mode=auto", "cases.py"
+    )
 
 
 def test_commands_of_the_developer_work_without_a_database(project):

@@ -93,7 +93,9 @@ class Story:
         await self._among_faults(*events)
 
     async def _among_faults(self, *events: Event) -> None:
-        faults = self._chance.sample([self._partition, self._kill, self._kill_all], self._chance.choice([0, 0, 1, 1, 2]))
+        faults = self._chance.sample(
+            [self._partition, self._kill, self._kill_all], self._chance.choice([0, 0, 1, 1, 2])
+        )
         await asyncio.gather(*map(self._later, [*events, *faults]))
 
     async def _later(self, event: Event) -> None:

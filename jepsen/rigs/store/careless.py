@@ -105,7 +105,14 @@ class CarelessClients(Clients):
 
 class Mistakes:
     def __init__(
-        self, programs: Deployment, clients: CarelessClients, nemesis: Nemesis, seed: int, note: Callable[[str], None], *, on_leader: bool,
+        self,
+        programs: Deployment,
+        clients: CarelessClients,
+        nemesis: Nemesis,
+        seed: int,
+        note: Callable[[str], None],
+        *,
+        on_leader: bool,
     ) -> None:
         self._programs, self._clients, self._nemesis, self._note = programs, clients, nemesis, note
         self._chance = random.Random(f"mistakes {seed}")

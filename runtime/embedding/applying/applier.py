@@ -15,6 +15,7 @@ from ....api.proposals.codec import Codec, decode_on_new_stack, decoder_of, drop
 from ....api.proposals.envelope import (
     APPLIED,
     NOT_REPLAYED,
+    NOT_RUN,
     RECORDED_HEAD,
     REJECTED,
     ApplyResult,
@@ -73,7 +74,6 @@ _DIGEST = struct.Struct(">BQQQQ")
 
 WITHOUT_RESULT: Executed = (APPLIED, b"", "")
 SKIPPED: Executed = (int(Status.INVALID), b"", "")
-_VOID = Void(encode_result(ApplyResult(Status.VOID, 0, 0, False, b"", "")))
 
 
 class CannotApply(Exception):
@@ -224,7 +224,7 @@ class ProposalApplier(Generic[C, R]):
         envelope = decode_envelope(data := data if recorded is None else recorded.proposal)
         if (recorded is not None or self.orders.on_leader) and envelope is not None and self._is_void(entry, envelope):
             self._unapplied.append(entry.index)
-            return _VOID
+            return Void()
         if type(envelope) is Delivery:
             return self._deliver(entry, envelope, recalled)
         if envelope is not None and envelope.operation_id and (version := decode_version(data)) is not None:
@@ -277,7 +277,7 @@ class ProposalApplier(Generic[C, R]):
             return True
         if (recorded.term, recorded.base, recorded.version) != (entry.term, self.applied, self.version):
             return True
-        return recorded.status == Status.VOID and self._is_new(envelope)
+        return recorded.status == NOT_RUN and self._is_new(envelope)
 
     def try_out(self, entry: Entry, seen: set[str]) -> Executed | None:
         """Run the program for a trial. Returns None for an id that is known, or among those ``seen`` in the trial."""

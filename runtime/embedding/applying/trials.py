@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from ....api.proposals.envelope import APPLIED, REJECTED, Recorded, Status, decode_version, encode_recorded
+from ....api.proposals.envelope import APPLIED, NOT_RUN, REJECTED, Recorded, Status, decode_version, encode_recorded
 from ....base.logs import get_logger
 from ....raft.core.entry import Entry, EntryKind
-from .applier import CannotApply, Executed, Orders, ProposalApplier, has_effect
+from .applier import CannotApply, Orders, ProposalApplier, has_effect
 from .batches import BATCH_RESULT_BYTES
 
 _LOG = get_logger("fencepost.embedding")
 
 TOO_LARGE = "its entry is too large"
 """How the reason begins if a proposal is refused for that."""
-_NOT_RUN: Executed = (int(Status.VOID), b"", "")
 
 
 class Trial(NamedTuple):
@@ -53,7 +52,7 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Any, trial: Trial) ->
                 break
             entry, goes_on = Entry(index, trial.term, EntryKind.EMBEDDED, trial.time_ns, proposal), not migration
             try:
-                status, result, reason = executed = applier.try_out(entry, seen) or _NOT_RUN
+                status, result, reason = executed = applier.try_out(entry, seen) or (NOT_RUN, b"", "")
             except CannotApply as failure:
                 _LOG.error("apply_raised", error=failure.error, exc_info=failure.__cause__)
                 status, result, reason = executed = int(Status.ABANDONED), b"", failure.error

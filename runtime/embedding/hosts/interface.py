@@ -76,6 +76,9 @@ class Clearance(Protocol):
     def survives(self, failure: CannotApply) -> bool:
         """Whether a verdict will take the node past this entry."""
 
+    def may_copy(self, *, is_edited: bool) -> bool:
+        """Whether the state that was just captured may leave this node. ``is_edited`` is what that has noticed."""
+
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None: ...
 
 

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from ....base.errors import NotLeader, StateMismatch
+from ....base.errors import NotLeader, SnapshotFailed, StateMismatch
 from ....base.units import SECOND
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import KnownCommitted, StateWanted
-from ....raft.node.apply.staging import Condition, OnCaptured, Phase
+from ....raft.node.apply.staging import Captured, Condition, OnCaptured, Phase
 from ....raft.node.observers import LoopObserver
 from ....storage.shortage import LINGER_S, PAUSE_S
 from ..applying.applier import CannotApply, Orders, short_text
@@ -328,7 +328,15 @@ class Staging(LoopObserver):
     # -- snapshots ----------------------------------------------------------------------------------
 
     def capture(self, whole: bool, done: OnCaptured) -> None:
-        self.host.capture(whole, done)
+        def captured(outcome: Captured | SnapshotFailed) -> None:
+            is_edited = isinstance(self.host, DiskHost) and self.host.state.has_copied_edit
+            if isinstance(outcome, Captured) and not self._clearance.may_copy(is_edited=is_edited):
+                outcome.release()
+                reason = f"another program may have written to {self.applier.name}, and no scan has compared it yet"
+                outcome = SnapshotFailed(reason, next_step="try again when fencepost machine status shows that one has")
+            done(outcome)
+
+        self.host.capture(whole, captured if whole and self.keeps_files else done)
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         return self.host.prepare(chunks)

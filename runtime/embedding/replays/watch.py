@@ -99,7 +99,7 @@ class ReplayWatch(LoopObserver):
 
         def take() -> None:
             pairs = chain.from_iterable(starmap(zip, gathered))
-            file.take([(entry.index, entry.term, result) for entry, result in pairs if entry.kind == _EMBEDDED])
+            file.take([(each.index, each.term, result or b"") for each, result in pairs if each.kind == _EMBEDDED])
 
         self._run(take)
         if (index := self._loop.raft.stored_snapshot_index) != self._trimmed_to:

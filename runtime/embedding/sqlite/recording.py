@@ -73,6 +73,7 @@ class Recording:
         db = self._db
         if not db.is_lent or not _writes(db.verb_of(sql), sql):
             return Connection.run(db, method, cursor, sql, parameters)
+        sql = str.__str__(sql)  # Only plain text can be encoded.
         if self._running is not None:
             raise refused("writing in a function that a write has called", "a replay would write twice")
         if method is _EXECUTE:

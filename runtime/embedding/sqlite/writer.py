@@ -152,7 +152,8 @@ class Writer(Connection):
         return "run" in vars(self)
 
     def discard(self) -> None:
-        """Roll the batch back, if one is open."""
+        """Roll the batch back, if one is open, and with it whatever has made it fail."""
+        self.failure = None
         if self.in_transaction:
             self._control("ROLLBACK")
 

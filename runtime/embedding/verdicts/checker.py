@@ -100,9 +100,18 @@ class Checker(Part):
         return Orders(rules=orders.rules, knows_fields=orders.knows_fields, on_leader=True)
 
     @property
-    def is_edited(self) -> bool:
-        """Whether another program may have written to the file, and no scan has compared its rows since."""
-        return self._edited_at > 0
+    def awaits_scan(self) -> bool:
+        """With ``apply_on="leader"``, whether another program may have written to the file since the last scan.
+
+        Without peers or proposals there are no scans.
+        """
+        is_scanned = self._loop.raft.peers and self._staging.applier.applied
+        return bool(self._edited_at and is_scanned and self._lookahead.record.on_leader)
+
+    def may_copy(self, *, is_edited: bool) -> bool:
+        if is_edited:
+            self.note_edit()
+        return not self.awaits_scan or self._loop.raft.commit_needs_copy  # The scan would wait for that copy.
 
     def note_edit(self) -> None:
         self._edited_at = self._loop.raft.log.last_index + 1
@@ -181,6 +190,8 @@ class Checker(Part):
         elif not isinstance(verdict, Scanned):
             self.repair.follow(at, verdict)
         elif self._lookahead.record.scan is None and self._edited_at <= self._lookahead.record.pass_index:
+            if self.awaits_scan and self._loop.snapshots is not None:  # A copy may have been refused.
+                self._loop.snapshots.forget_failure()
             self._edited_at = 0
 
     def _abandoned(self, index: int) -> None:
@@ -330,7 +341,7 @@ class Checker(Part):
             has_led=is_verified and self._loop.raft.log.term_at(self._verified) in standing.led_terms,
             is_watched=self._loop.lazy.is_watched(self._loop.now()),
             is_provisional=self.is_applied_alone(),
-            is_edited=self.is_edited,
+            is_edited=self._edited_at > 0,
         )
 
     def is_applied_alone(self) -> bool:

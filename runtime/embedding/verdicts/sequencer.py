@@ -52,9 +52,8 @@ class Sequencer(Part):
 
     @property
     def trouble(self) -> str:
-        """Why this leader runs nothing, although its state is ready. Without peers or proposals there are no scans."""
-        is_scanned = self._loop.raft.peers and self._staging.applier.applied
-        return _EDITED if self._checker.is_edited and self.is_on and is_scanned else ""
+        """Why this leader runs nothing, although its state is ready."""
+        return _EDITED if self.is_on and self._checker.awaits_scan else ""
 
     def propose(self, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """As :meth:`RaftLoop.propose`."""

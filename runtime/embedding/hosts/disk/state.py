@@ -75,6 +75,8 @@ class DiskState(Generic[C, R]):
         """Why nothing may use the files until a copy has replaced them. Any thread may set it."""
         self._forget_bookmarks()
         self._compares = False
+        self.has_copied_edit = False
+        """Whether the last capture has noticed an edit. The next batch or trial reports that too."""
         self._doubts = Doubts()
         self._batch, self._executed = Batch(0), dict[int, Executed]()
         self._last: Entry | None = None
@@ -237,7 +239,7 @@ class DiskState(Generic[C, R]):
             try:
                 with self._noticing_damage():
                     entries = run_trial(self.applier, self._machine, trial)
-                    return Tried(entries, self._comparing._notice_edit())
+                    return Tried(entries, self._notice_edit())
             except Exception as error:
                 if not self._doubts.excuse(error):
                     raise
@@ -254,7 +256,7 @@ class DiskState(Generic[C, R]):
         run_batch(self.applier, job, batch, self._apply, partial(self._scan, batch), 1)
         if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
-        batch.is_edited = self._compares and self._comparing._notice_edit()
+        batch.is_edited = self._compares and self._notice_edit()
         self._commit(job.snapshot_index, batch)
         if reaches_point(job, batch):
             is_partial = self.stored != self.position
@@ -262,6 +264,10 @@ class DiskState(Generic[C, R]):
                 self.applier.own_digest(_PARTIAL_DIGEST_VERSION) if is_partial else patiently(self.applier.state_digest)
             )
         return batch
+
+    def _notice_edit(self) -> bool:
+        noticed, self.has_copied_edit = self.has_copied_edit, False
+        return bool(self._comparing._notice_edit()) or noticed
 
     def _apply(self, entry: Entry) -> bytes:
         applier, batch, index = self.applier, self._batch, entry.index
@@ -335,6 +341,8 @@ class DiskState(Generic[C, R]):
         copy = None
         if whole and self.stored == self.position:  # Files that are ahead cannot give the state at this index.
             self._copies.append(copy := StateCopy(self._machine.snapshot, self._copy_failed))
+            with self._noticing_damage():
+                self.has_copied_edit = self.applier.program.compares and self._notice_edit()
         self.bookmark_bytes = 0
         applier = self.applier
         disk = DiskHead(self.position, copy is not None, *applier.tracked())

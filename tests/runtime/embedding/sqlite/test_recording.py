@@ -104,6 +104,7 @@ WRITES = {
         ADD, enumerate([-0.0, 1.0, float("inf"), float("nan"), -(2**63), True], 6)
     ),
     "subclasses": lambda db: db.executemany(ADD, [(Size.LARGE, Colour.RED), namedtuple("Row", "k v")(1, "\0é")]),
+    "text of a subclass": lambda db: db.execute(type("Sql", (str,), {})(ADD), (1, 1)),
     "buffers": lambda db: db.executemany(ADD, [(1, memoryview(b"abc")), (2, array.array("h", [1, 2]))]),
     "a buffer that changes": changed_buffer,
     "an adapter with chance": lambda db: db.execute(ADD, (1, Token())),

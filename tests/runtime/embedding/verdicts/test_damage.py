@@ -149,9 +149,12 @@ def running(db, context: ApplyContext, sql: str) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("apply_on", ["all", "leader"])
 @simulated
-async def test_a_stale_full_text_index_costs_one_request_although_sqlite_calls_it_damage(nodes):
-    async with Stores(*[running] * nodes) as fleet:
+async def test_a_stale_full_text_index_costs_one_request_although_sqlite_calls_it_damage(nodes, apply_on):
+    fleet = Stores(*[running] * nodes)
+    fleet.programs = dict.fromkeys(fleet.programs, fleet.release(running, apply_on=apply_on))
+    async with fleet:
         first = fleet.nodes["n1"]
         await first.propose(STALE_INDEX)
         for node in fleet.nodes.values():

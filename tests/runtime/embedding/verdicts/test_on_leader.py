@@ -120,7 +120,10 @@ async def test_a_proposal_that_fails_costs_the_others_of_its_trial_nothing():
 async def test_what_follows_an_entry_that_cannot_be_replayed_runs_again(nodes):
     async with Leaders(nodes) as fleet:
         node = await fleet.head()
-        first, failed, total = await outcomes(node, "tea", "unrecorded", "total", ids="abc")
+        with capture_logs() as logs:
+            first, failed, total = await outcomes(node, "tea", "unrecorded", "total", ids="abc")
+            await pass_time(3)
+        assert {each["event"] for each in logs if each["log_level"] == "warning"} == set()
         assert failed.message.startswith("nothing was changed, because its SQL could not be replayed: it has written")
         assert (total.result[0], RUNS) == (2, ["tea", "unrecorded", "total", "total"])
         assert not (await node.propose("milk", id="b")).replayed
@@ -336,6 +339,21 @@ async def test_a_leader_whose_file_was_edited_runs_nothing():
         assert (await fleet.nodes[name].propose("total")).result[0] == 2
         await fleet.copied(name)
         assert await fleet.stocks() == {"tea": 1, "total": 1}
+
+
+@simulated
+async def test_an_edited_leader_gives_no_copy():
+    async with Leaders(retained_entries=0, snapshot_entries=10) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.stop("n3")
+        for _ in range(30):
+            await fleet.nodes["n1"].propose("tea")
+        await pass_time(60)
+        fleet.alter("n1", "UPDATE stock SET count = 100")
+        await fleet.start("n3")
+        await fleet.copied("n3")
+        await fleet.copied("n1")
+        assert (await fleet.stocks(), fleet.copies) == ({"tea": 30}, {"n1": 1, "n3": 1})
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
