@@ -112,10 +112,15 @@ class ApplyBacklog:
                 self._applied(entries, self._budget)
                 self._last = entries[self._applier.last_applied - entries[0].index]
         self._take_due()
-        has_more = self._progress() != before and self._applier.last_applied < self._limit()
+        has_more = self._progress() != before and self._has_work()
         if has_more and not self._loop.stopped and not self._budget.spent:
             self._scheduled = True
             self._loop.soon(self._advance_later)
+
+    def _has_work(self) -> bool:
+        """A machine that is being rebuilt stages entries again that are already applied."""
+        applied, staging = self._applier.last_applied, self._staging
+        return (applied if staging is None else min(applied, staging.staged_index)) < self._limit()
 
     def _progress(self) -> tuple[int, int]:
         return self._applier.last_applied, self._staging.staged_index if self._staging else 0
@@ -132,7 +137,7 @@ class ApplyBacklog:
                 return
 
     def _continue(self) -> None:
-        if not self._scheduled and self._applier.last_applied < self._limit():
+        if not self._scheduled and self._has_work():
             self._advance_later()
 
     def _advance_later(self) -> None:

@@ -341,7 +341,12 @@ class ProposalApplier(Generic[C, R]):
         if orders.rules > RULES_VERSION:
             reason = f"entry {entry.index} needs version {orders.rules} of the rules for apply; upgrade fencepost"
             raise CannotApply(reason, entry.index, reason, version=version, is_clean=True, copy_helps=False)
-        if orders.rules and entry.index in self.skip_entries and entry.index not in orders.premature:
+        # Without a recorded entry, all later ones would be void.
+        if (
+            orders.rules
+            and entry.index in self.skip_entries
+            and not (entry.index in orders.premature or self._recorded)
+        ):
             reason = f"entry {entry.index} is {_SKIPPED}; list it on every node, or remove it if others have applied it"
             raise CannotApply(reason, entry.index, "", version=version, is_clean=True)
         return None

@@ -82,6 +82,9 @@ class Recording:
             parameters = self._each_of(sql, parameters)
         try:
             Connection.run(db, method, cursor, sql, parameters)
+        except sqlite3.ProgrammingError:  # The statement has not begun, for example because its cursor is closed.
+            self._running = None
+            raise
         except BaseException:
             # The application may catch the error, and a statement that fails can keep a part of its rows.
             self._add(fails=True)

@@ -50,6 +50,8 @@ class Checker(Part):
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
         self._begin(loop.applier.last_applied)
+        if file.standing.is_edited:
+            self.note_edit()
 
     def _begin(self, index: int) -> None:
         self._from = index
@@ -115,6 +117,11 @@ class Checker(Part):
 
     def note_edit(self) -> None:
         self._edited_at = self._loop.raft.log.last_index + 1
+        self._file.store(is_edited=True)
+
+    @property
+    def scan_misses_edit(self) -> bool:
+        return self._edited_at > self._lookahead.record.pass_index
 
     def safe_index(self) -> int:
         # What the files hold is replayed from their bookmarks, which include the verdicts that they relied on.
@@ -189,10 +196,11 @@ class Checker(Part):
             self._abandoned(verdict.index)
         elif not isinstance(verdict, Scanned):
             self.repair.follow(at, verdict)
-        elif self._lookahead.record.scan is None and self._edited_at <= self._lookahead.record.pass_index:
+        elif self._lookahead.record.scan is None and self._edited_at and not self.scan_misses_edit:
             if self.awaits_scan and self._loop.snapshots is not None:  # A copy may have been refused.
                 self._loop.snapshots.forget_failure()
             self._edited_at = 0
+            self._file.store(is_edited=False)
 
     def _abandoned(self, index: int) -> None:
         staging = self._staging
@@ -382,7 +390,7 @@ class Checker(Part):
         self._begin(snapshot.last_index)
         self.repair.drift.begin_after(snapshot.last_index)
         if self._program.compares:  # Otherwise no scan would ever confirm the copy.
-            self._file.store(copied_at=snapshot.last_index)
+            self._file.store(copied_at=snapshot.last_index, is_edited=False)
 
     def stopped(self) -> None:
         self._file.store(drift=self.repair.drift.drift)

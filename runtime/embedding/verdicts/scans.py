@@ -5,6 +5,7 @@ from __future__ import annotations
 from ....base.units import MILLISECOND, SECOND
 from ....raft.core.events import RoleChange
 from ....raft.node.apply.verdicts import Scan, Scanned
+from .checker import Checker
 from .decide import is_majority, originals
 from .decider import Decider
 from .parts import Part, Shared
@@ -16,9 +17,10 @@ SLICE_EVERY_NS = 250 * MILLISECOND
 
 
 class Scans(Part):
-    def __init__(self, shared: Shared, decider: Decider) -> None:
+    def __init__(self, shared: Shared, decider: Decider, checker: Checker) -> None:
         super().__init__(shared)
         self._decider, self._recorder = decider, Recorder(shared.loop, shared.lookahead)
+        self._checker = checker
         self._look_at = 0
         self._compared: dict[str, tuple[int, int]] = {}
         """The process and the copy of each member, when this leader began its last pass."""
@@ -27,7 +29,8 @@ class Scans(Part):
         self._compared = {}
 
     def before_turn_ends(self, now: int) -> None:
-        if now < self._look_at or not self._recorder.is_ready:
+        is_urgent = self._checker.awaits_scan  # All proposals wait for it, so the machine has nothing else to do.
+        if (now < self._look_at and not is_urgent) or not self._recorder.is_ready:
             return
         self._look_at, record, applier = now + SLICE_EVERY_NS, self._lookahead.record, self._loop.applier
         has_work = self._staging.applier.applied and self._loop.raft.peers and record.admitted and record.admitted.votes
@@ -36,10 +39,12 @@ class Scans(Part):
         scanned_index, cursor = self._staging.next_scan
         if record.scan is None:
             self._begin_if_due()
+        elif is_urgent and self._checker.scan_misses_edit:
+            self._recorder.append(Scan())
         elif scanned_index != record.scan_index:  # This node was restarted, or has got a copy.
-            self._recorder.append(record.scan, urgent=False)
+            self._recorder.append(record.scan, urgent=is_urgent)
         elif cursor is not None:
-            self._recorder.append(Scan(*cursor), urgent=False)
+            self._recorder.append(Scan(*cursor), urgent=is_urgent)
         else:
             self._recorder.append(Scanned(self._is_firm()), urgent=False)
 

@@ -43,6 +43,8 @@ class Sequencer(Part):
         self._last = _End()
         self._will_begin = False
         self._compact_at = 0
+        self.longest_lost_ns = 0
+        """The longest trial that has ended too late, for example after this node had handed over."""
         shared.staging.when_idle = self._begin
 
     @property
@@ -117,6 +119,7 @@ class Sequencer(Part):
             self._checker.note_edit()
         is_obsolete = refusals != self._refusals or switch_index != self._lookahead.record.switch_index
         if is_obsolete or not tried.entries or self.trouble or loop.applier.unavailable:
+            self.longest_lost_ns = max(self.longest_lost_ns, loop.now() - began)
             loop.wake()
             return
         if not trial.migration:

@@ -128,9 +128,11 @@ class StallWatch(Part):
     def _is_excused(self, now: int) -> bool:
         """Whether the next leader would lag too, because it also rewrites its file, or would repeat the trial."""
         rewrite, trial = self._staging.host.rewrite, self._staging.trial
-        if trial is not None and trial.migration:  # Otherwise a long one would never end.
-            return True
-        return bool(trial or (rewrite and rewrite.state == "running")) and now < self._excused_until
+        if trial is None:
+            return rewrite is not None and rewrite.state == "running" and now < self._excused_until
+        # The limit grows with a trial that was only slow, or each leader in turn would give that proposal up.
+        limit_ns = max(REWRITE_LAG_NS, 2 * self._sequencer.longest_lost_ns)
+        return bool(trial.migration) or now < self._staging.trial_began + limit_ns
 
     def _tell(self, report: Stalled) -> None:
         for peer in filter(self._network.identities.machine_versions.get, self._peers()):

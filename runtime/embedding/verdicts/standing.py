@@ -31,6 +31,8 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     drift: Drift = Drift()
     led_terms: tuple[int, ...] = ()
     """The last few terms in which this node was the leader."""
+    is_edited: bool = False
+    """Whether another program may have written to the machine's file, and no scan has compared it since."""
     premature_skips: tuple[int, ...] = ()
     """The ``skip_entries`` that were given before this incarnation had such an entry."""
 

@@ -70,7 +70,7 @@ class Verdicts:
         for observer in (checker, self.decider, self.gate, self.sequencer, self.stalls):
             loop.observe(observer)
         if program.compares:
-            loop.observe(Scans(shared, self.decider))
+            loop.observe(Scans(shared, self.decider, checker))
         if staging.keeps_files or program.abandons:
             loop.observe(LagWatch(loop, staging, site.directory.shortage))
 

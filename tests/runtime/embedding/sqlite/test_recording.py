@@ -128,6 +128,7 @@ WRITES = {
     "a caught unsupported value": lambda db: failing(db, db.execute, ADD, (1, {"a": 1})),
     "a caught unsupported list": lambda db: failing(db, db.execute, ADD, iter((1, 2))),
     "a caught huge number": lambda db: failing(db, db.executemany, ADD, [(1, 1), (2, 2**63), (3, 2**70)]),
+    "a caught closed cursor": lambda db: failing(db, (cursor := db.cursor(), cursor.close())[0].execute, ADD, (1, 1)),
     "a caught surrogate": lambda db: failing(db, db.execute, ADD, (1, "\ud800")),
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 import sqlite3
 import uuid
@@ -261,6 +262,38 @@ async def test_a_slow_trial_shows_as_a_lag_and_costs_the_leadership_only_if_it_m
 
 
 @simulated
+async def test_a_proposal_that_is_slow_on_every_leader_succeeds_in_the_end():
+    async with Leaders() as fleet:
+        loop = asyncio.get_running_loop()
+        for node in fleet.nodes.values():
+            host = node._started.server.staging.host
+            host.try_out = lambda trial, done, run=host.try_out: run(trial, lambda end: loop.call_later(70, done, end))
+        assert (await fleet.nodes["n1"].propose("tea", id="a", timeout_s=400)).result[0] == 1
+
+
+@simulated
+async def test_a_lone_node_goes_on_after_a_trial_without_file_descriptors():
+    def starving(db, context: ApplyContext, item: str) -> int:
+        RUNS.append(item)
+        if RUNS == ["tea", "milk"]:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return add(db, item)
+
+    async with Leaders(1, starving) as fleet:
+        await fleet.nodes["n1"].propose("tea")
+        await pass_time(2)
+        await fleet.nodes["n1"].propose("milk")
+        assert (await fleet.stocks(), RUNS) == ({"tea": 1, "milk": 1}, ["tea", "milk", "milk"])
+
+
+@simulated
+async def test_a_recorded_entry_is_not_skipped():
+    async with Leaders(1) as fleet:
+        fleet.nodes["n1"]._started.server.staging.applier.skip_entries = frozenset(range(100))
+        assert [(await fleet.nodes["n1"].propose("tea")).result[0] for _ in range(2)] == [1, 2]
+
+
+@simulated
 async def test_the_queue_of_a_slow_leader_is_bounded():
     async with Leaders() as fleet:
         name = await fleet.leader()
@@ -339,6 +372,43 @@ async def test_a_leader_whose_file_was_edited_runs_nothing():
         assert (await fleet.nodes[name].propose("total")).result[0] == 2
         await fleet.copied(name)
         assert await fleet.stocks() == {"tea": 1, "total": 1}
+
+
+FILL = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 60000) INSERT INTO idle SELECT i FROM n"
+
+
+def filling(db, context: ApplyContext, item: str) -> int:
+    """The scan needs several seconds for the first table."""
+    if item == "fill":
+        db.execute(FILL)
+    add(db, item)
+    return stock(db)["fill"]
+
+
+@simulated
+async def test_a_restart_does_not_make_a_node_forget_an_edit():
+    async with Leaders(apply=filling) as fleet:
+        await fleet.transfer_leadership("n1")
+        await fleet.nodes["n1"].propose("fill")
+        fleet.alter("n2", "UPDATE stock SET count = 100")
+        await fleet.nodes["n1"].propose("tea")
+        await fleet.nodes["n2"].read(stock)
+        await fleet.restart("n2")
+        await fleet.nodes["n2"].read(stock)
+        await fleet.nodes["n1"].transfer_leadership("n2")
+        assert (await fleet.nodes["n2"].propose("milk", id="a")).result == 1
+
+
+@simulated
+async def test_writes_pause_only_briefly_after_a_foreign_checkpoint_on_every_node():
+    async with Leaders(apply=filling) as fleet:
+        await fleet.nodes["n1"].propose("fill")
+        await pass_time(1)
+        for name in fleet.names:
+            fleet.alter(name, "PRAGMA wal_checkpoint(TRUNCATE)")
+        node = await fleet.head()
+        began = node.status.applied_index
+        assert (await node.propose("tea", timeout_s=3)).index > began + 30
 
 
 @simulated
