@@ -20,6 +20,7 @@ from fencepost import (
     ProposalAbandoned,
     ProposalRejected,
     ProposalRetention,
+    SnapshotFailed,
     SqliteMachine,
 )
 from fencepost.api.cluster import UpgradeCluster
@@ -411,19 +412,18 @@ async def test_writes_pause_only_briefly_after_a_foreign_checkpoint_on_every_nod
         assert (await node.propose("tea", timeout_s=3)).index > began + 30
 
 
-@simulated
-async def test_an_edited_leader_gives_no_copy():
-    async with Leaders(retained_entries=0, snapshot_entries=10) as fleet:
-        await fleet.transfer_leadership("n1")
-        await fleet.stop("n3")
-        for _ in range(30):
-            await fleet.nodes["n1"].propose("tea")
-        await pass_time(60)
-        fleet.alter("n1", "UPDATE stock SET count = 100")
-        await fleet.start("n3")
-        await fleet.copied("n3")
-        await fleet.copied("n1")
-        assert (await fleet.stocks(), fleet.copies) == ({"tea": 30}, {"n1": 1, "n3": 1})
+async def test_an_edited_node_gives_no_copy_of_its_state_until_a_scan_has_compared_it(tmp_path):
+    async with Leaders() as fleet:
+        node = await fleet.head()
+        await node.propose("tea")
+        record = node._started.server.verdicts.lookahead
+        await eventually_async(lambda: record.record.compared_index)
+        fleet.alter(node.status.node_id, "PRAGMA wal_checkpoint(TRUNCATE)")
+        with pytest.raises(SnapshotFailed, match="no scan has compared it"):
+            await node.backup(tmp_path / "early")
+        await eventually_async(lambda: not node._started.server.verdicts.checker.awaits_scan)
+        await node.backup(tmp_path / "later")
+        assert [each.name for each in tmp_path.iterdir()] == ["later"]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -523,18 +523,24 @@ async def test_split_replicas_switch_with_the_choice_of_a_state(keeps_leader):
         assert (await fleet.mode(), "switch-waits" in await fleet.findings()) == ("all", True)
         kept = await (fleet.leader() if keeps_leader else fleet.follower())
         await pass_time(1)
-        _, *told = await asyncio.gather(
-            fleet.ask(KeepState(kept)), *(later(fleet, milliseconds / 1000) for milliseconds in range(30))
-        )
+        node, told = await fleet.head(), []
+        loop = node._started.server.loop
+        append = loop.propose_internal
+
+        def append_and_propose(kind, data, sink, keys):
+            append(kind, data, sink, keys)
+            if data and b'"keep"' in data[0]:  # This proposal follows before the choice is committed.
+                told.append(asyncio.ensure_future(node.propose("milk", id="a", timeout_s=60)))
+
+        loop.propose_internal = append_and_propose
+        await fleet.ask(KeepState(kept))
+        await told[0]
         await pass_time(10)
-        assert (await fleet.mode(), await fleet.stocks()) == ("leader", {"tea": 2, "milk": len(told)})
-        assert len(await fleet.notes()) == 2 + len(told)
+        assert (await fleet.mode(), await fleet.stocks()) == ("leader", {"tea": 2, "milk": 1})
+        assert len(await fleet.notes()) == 3
+        record = node._started.server.verdicts.lookahead.record
+        assert (RUNS.count("milk"), record.switch_index) == (1, record.split_index + 1)
         assert not {"split", "switch-waits"} & (await fleet.findings()).keys()
-
-
-async def later(fleet, seconds):
-    await pass_time(seconds)
-    return await fleet.nodes["n1"].propose("milk", id=str(seconds), timeout_s=60)
 
 
 # -- settings and tools -----------------------------------------------------------------------------
