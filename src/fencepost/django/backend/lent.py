@@ -42,7 +42,7 @@ class Lent(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
 
     def __init__(self, driver: Driver, settings: Mapping[str, Any], alias: str) -> None:
         super().__init__(settings, alias)
-        self.connection, self.autocommit, self._checks_keys = driver, True, True
+        self.connection, self.autocommit = driver, True
         self._savepoint, self._savepoint_commit = driver.savepoint, driver.release
         self._savepoint_rollback, self._start_transaction_under_autocommit = driver.rollback_to, driver.commit
 
@@ -68,15 +68,14 @@ class Lent(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
         super().on_commit(func, robust)
 
     def disable_constraint_checking(self) -> bool:
-        """The machine checks the keys at the end. Unlike Django, it does not blame a migration for old orphans."""
-        self._checks_keys = False
-        return True
+        """Foreign keys are off in a migration of the machine, and only there."""
+        return getattr(self.connection.db, "is_migrating", False)
 
     def enable_constraint_checking(self) -> None:
-        self._checks_keys = True
+        """The machine checks them at the end. Unlike Django, it does not blame a migration for old orphans."""
 
     def check_constraints(self, table_names: list[str] | None = None) -> None:
-        if self._checks_keys:
+        if not self.disable_constraint_checking():
             super().check_constraints(table_names)
 
 
