@@ -29,7 +29,6 @@ _URL = "sqlite+fencepost_revision://"
 _LOCKS: dict[str, threading.Lock] = {}
 """``alembic.op`` is global, and a process can run several nodes. The lock is made late, after any patch of gevent."""
 _BEGINS = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
-_SWITCHES_KEYS = re.compile(r"\s*PRAGMA\s+foreign_keys\s*=\s*\w+[\s;]*", re.IGNORECASE)
 
 
 class Upgrade:
@@ -114,10 +113,8 @@ class RevisionDialect(Dialect):
         super().do_savepoint(connection, name)
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        # Foreign keys are off throughout a migration, and are checked at its end.
-        if not _SWITCHES_KEYS.fullmatch(statement):
-            _begin_for(statement, context)
-            super().do_execute(cursor, statement, parameters, context)
+        _begin_for(statement, context)
+        super().do_execute(cursor, statement, parameters, context)
 
     def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
         _begin_for(statement, context)
