@@ -44,19 +44,19 @@ class Deferred:
             for table, events, noted, condition in _notes(key):
                 search = f"""SELECT DISTINCT {key.row} FROM temp.{_DOUBTS} d CROSS JOIN {key.table}
                     WHERE d.search = ? AND {condition} AND {key.is_violated} LIMIT {ROWS_NAMED_MAX}{INTERNAL}"""
-                numbers.append(number := int.from_bytes(hashlib.blake2b(search.encode(), digest_size=7).digest()))
+                numbers.append(number := _hash(search))
                 self._searches[number] = key, search
                 values = ", ".join([str(number), *noted, *["NULL"] * (NOTED_COLUMNS_MAX - len(noted))])
-                for at, event in enumerate(events):
-                    name, body = f"{_TRIGGERS}{number}_{at}", f"INSERT INTO {_DOUBTS} VALUES ({values});"
-                    wanted[name] = f"{name} AFTER {event} ON main.{table} BEGIN {body} END"
+                for event in events:
+                    sql = f"AFTER {event} ON main.{table} BEGIN INSERT INTO {_DOUBTS} VALUES ({values}); END"
+                    wanted[f"{_TRIGGERS}{_hash(sql)}"] = sql
         for name, sql in db.own(_EXISTING).fetchall():
-            if sql == f"CREATE TRIGGER {wanted.get(name)}":
+            if sql == f"CREATE TRIGGER {name} {wanted.get(name)}":  # ALTER TABLE edits triggers.
                 del wanted[name]
             else:
                 db.own(f"DROP TRIGGER temp.{name}")
-        for definition in wanted.values():
-            db.own(f"CREATE TEMP TRIGGER {definition}")
+        for name, sql in wanted.items():
+            db.own(f"CREATE TEMP TRIGGER {name} {sql}")
         if self.has_keys:  # The other searches do not fit the schema any more.
             db.own(f"DELETE FROM temp.{_DOUBTS} WHERE search NOT IN ({', '.join(map(str, numbers))})")
 
@@ -87,6 +87,10 @@ class Deferred:
     def _require_none(self, key: Key, search: str, *parameters: int) -> None:
         if rows := self._db.own(search, parameters).fetchall():
             raise key.violation([row for (row,) in rows])
+
+
+def _hash(sql: str) -> int:
+    return int.from_bytes(hashlib.blake2b(sql.encode(), digest_size=7).digest())
 
 
 def _notes(key: Key) -> Iterator[tuple[str, tuple[str, str], list[str], str]]:

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
+from typing import Any
 
 from .connection import Connection
 from .statements import deferred_keys
@@ -28,6 +29,8 @@ class Key:
     parent: str
     targets: tuple[KeyPart, ...]
     """The parent's columns. There are none if that table or one of them is missing."""
+    is_indexed: bool
+    """Whether they are unique. Otherwise SQLite refuses to write either table, but a migration may."""
     is_deferred: bool
     identity: tuple[KeyPart, ...]
     """What finds a row of the child."""
@@ -46,14 +49,18 @@ class Key:
         is_set = " AND ".join(f"{value} NOT NULL" for value in values)
         if not self.targets:
             return is_set
-        found = f"SELECT 1 FROM main.{quoted(self.parent)} p WHERE {matching('p', self.targets, values)}"
-        return f"{is_set} AND NOT EXISTS ({found})"
+        parent = f"main.{quoted(self.parent)} p"
+        if self.is_indexed:
+            return f"{is_set} AND NOT EXISTS (SELECT 1 FROM {parent} WHERE {matching('p', self.targets, values)})"
+        # In this form, SQLite reads the parent only once.
+        targets = ", ".join(f"p.{quoted(part.column)}" for part in self.targets)
+        return f"{is_set} AND CASE WHEN (+{', +'.join(values)}) IN (SELECT {targets} FROM {parent}) THEN 0 ELSE 1 END"
 
     @property
     def row(self) -> str:
         """The words for a row in an error. They are a blob, because Python refuses text that is not UTF-8."""
         names = dict.fromkeys((*(part.column for part in self.identity), *self.columns))
-        values = (f"{_literal(name.strip('_') + ' = ')} || substr(quote(c.{quoted(name)}), 1, 50)" for name in names)
+        values = (f"{_label(name)} || substr(quote(c.{quoted(name)}), 1, 50)" for name in names)
         return "CAST(" + " || ', ' || ".join(values) + " AS BLOB)"
 
     def violation(self, rows: Sequence[bytes], how_many: str = "rows") -> sqlite3.IntegrityError:
@@ -77,18 +84,16 @@ def keys_of(db: Connection, *, only_deferred: bool = False) -> Iterator[Key]:
         for number, group in groupby(_pragma(db, "foreign_key_list", child), key=lambda row: row[0]):
             _, _, parents, columns, targets, *_ = zip(*group, strict=True)
             if (is_deferred := deferred[-1 - number]) or not only_deferred:
-                yield Key(child, columns, parents[0], _targets(db, parents[0], targets), is_deferred, identity)
+                yield Key(child, columns, parents[0], *_targets(db, parents[0], targets), is_deferred, identity)
 
 
-def _targets(db: Connection, parent: str, named: Sequence[str | None]) -> tuple[KeyPart, ...]:
+def _targets(db: Connection, parent: str, named: Sequence[str | None]) -> tuple[tuple[KeyPart, ...], bool]:
     columns = _pragma(db, "table_xinfo", parent) if db.own(_TABLE, (parent,)).fetchall() else []
-    if is_primary := named[0] is None:
-        names = [column[1] for column in sorted(columns, key=lambda column: column[5]) if column[5]]
-    else:
-        spelled = {folded(column[1]): column[1] for column in columns}
-        names = [spelled[name] for name in map(folded, named) if name in spelled]
+    primary = [column[1] for column in sorted(columns, key=lambda column: column[5]) if column[5]]
+    spelled, is_primary = {folded(column[1]): column[1] for column in columns}, named[0] is None
+    names = primary if is_primary else [spelled[name] for name in map(folded, named) if name in spelled]
     if len(names) != len(named):
-        return ()
+        return (), False
     # A key that names its columns uses their own collations, which only an index can tell. If several indexes have
     # these columns, the comparison is left to find out.
     collations = []
@@ -96,7 +101,8 @@ def _targets(db: Connection, parent: str, named: Sequence[str | None]) -> tuple[
         parts = {part[2]: part[4] for part in _pragma(db, "index_xinfo", index) if part[5]}
         if is_unique and not is_partial and parts.keys() == set(names) and (origin == "pk" or not is_primary):
             collations.append(parts)
-    return tuple(KeyPart(name, collations[0][name] if len(collations) == 1 else "") for name in names)
+    targets = tuple(KeyPart(name, collations[0][name] if len(collations) == 1 else "") for name in names)
+    return targets, bool(collations) or names == primary
 
 
 def folded(name: str | None) -> str:
@@ -104,9 +110,9 @@ def folded(name: str | None) -> str:
     return (name or "").encode().lower().decode()
 
 
-def _pragma(db: Connection, name: str, argument: str) -> list[sqlite3.Row]:
+def _pragma(db: Connection, name: str, argument: str) -> list[Any]:
     return db.own(f"PRAGMA main.{name}({quoted(argument)})").fetchall()
 
 
-def _literal(text: str) -> str:
-    return "'" + text.replace("'", "''") + "'"
+def _label(column: str) -> str:
+    return "'" + ("rowid" if column == "_rowid_" else column).replace("'", "''") + " = '"

@@ -50,6 +50,10 @@ _FAULTS = {
 The statement may be half done, so the whole command fails. If the cause is damage, it fails only on this node.
 """
 _USED_UP = "an AUTOINCREMENT key has no values left; lower the largest key, and its value in sqlite_sequence"
+_NEEDS_LEVEL = (
+    "From feature level 8, a migration may defer keys and use some pragmas: run  fencepost cluster upgrade  and then  "
+    "fencepost machine dismiss"
+)
 _HIGH_ROWID = NO_ROWID - 2**32
 """From here, one statement can take the last values of a sequence. When it fails, that is undone."""
 _HAS_HIGH_SEQUENCE = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {_HIGH_ROWID} -- internal"
@@ -197,6 +201,10 @@ class Writer(Connection):
         self._before, self._touched = before, set()
         try:
             self.lend(context, function, arguments)
+        except sqlite3.NotSupportedError as error:
+            if self.is_migrating or not str(error).startswith(("PRAGMA", "INITIALLY DEFERRED")):
+                raise
+            raise sqlite3.NotSupportedError(f"{error}. {_NEEDS_LEVEL}") from error
         finally:
             was_migrating, self.is_migrating = self.is_migrating, False
             if was_migrating and self.failure is None:

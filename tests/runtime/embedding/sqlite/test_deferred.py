@@ -10,7 +10,7 @@ import pytest
 
 from fencepost import ProposalRejected
 
-from .support import CONTEXT, batch, column, numbers, opened, script, smuggle, steps_of
+from .support import CONTEXT, batch, column, numbers, opened, script, smuggle, steps_of, under
 
 LATER = "DEFERRABLE INITIALLY DEFERRED"
 SHOP = f"""CREATE TABLE customers (id INTEGER PRIMARY KEY, name UNIQUE);
@@ -82,6 +82,8 @@ DROP TABLE customers; ALTER TABLE new RENAME TO customers;"""
     ("sql", "expected"),
     [
         (REBUILD, "applied"),
+        (f"{ORPHAN} REINDEX", "customer = 7"),
+        (f"{ORPHAN} REINDEX; INSERT INTO customers VALUES (7, '')", "applied"),
         (f"{ORPHAN} {REBUILD} INSERT INTO customers VALUES (7, '')", "applied"),
         (f"{ORPHAN} {REBUILD}", "customer = 7"),
         (f"REPLACE INTO customers VALUES (5, 'Ada'); {REBUILD}", "customer = 1"),
@@ -100,12 +102,30 @@ def test_proposal_may_change_the_schema(machine, sql, expected):
     assert column(machine, "SELECT * FROM pragma_foreign_key_check") == []
 
 
+def test_tables_that_swap_their_names_keep_their_checks(tmp_path):
+    child = f"(k PRIMARY KEY REFERENCES p {LATER}) WITHOUT ROWID"
+    with opened(tmp_path / "a.db", f"CREATE TABLE p (k PRIMARY KEY); CREATE TABLE c {child}") as machine:
+        smuggle(machine, "INSERT INTO c VALUES (9)")
+        batch(machine, script(f"ALTER TABLE c RENAME TO b; CREATE TABLE c {child}"))
+        for name in "bc":
+            message = outcome(machine, f"INSERT INTO {name} VALUES (7)")
+            assert message.endswith(f"{name} (k) REFERENCES p; rows without a parent: (k = 7)")
+
+
 def test_first_deferred_key_may_come_with_a_proposal_and_return_with_a_rollback(tmp_path):
     with opened(tmp_path / "a.db") as machine:
         batch(machine, f"CREATE TABLE c (k REFERENCES t {LATER})")
         machine.apply(CONTEXT, "DROP TABLE c")
         machine._database.writer.discard()
         assert "c (k) REFERENCES t" in outcome(machine, "INSERT INTO c VALUES (1)")
+
+
+@pytest.mark.parametrize("rules", [0, 1, 2])
+def test_keys_of_the_schema_are_deferred_under_earlier_rules_too(machine, rules):
+    machine.apply(under(rules), script(f"{ORPHAN} INSERT INTO customers VALUES (7, '')"))
+    with pytest.raises(ProposalRejected, match="customer = 7"):
+        machine.apply(under(rules), "DELETE FROM customers WHERE id = 7")
+    batch(machine)
 
 
 def test_cost_does_not_grow_with_the_tables(machine):

@@ -123,6 +123,16 @@ def test_tables_that_it_leaves_alone_are_not_read(tmp_path):
     assert steps[1] < steps[0] + 100
 
 
+@pytest.mark.parametrize("key", ["a", "a, b"])
+def test_key_without_a_unique_parent_is_checked_in_one_pass(tmp_path, key):
+    schema = f"CREATE TABLE p (a, b); INSERT INTO p {numbers(500)} SELECT i, i FROM n"
+    child = f"CREATE TABLE c (a, b, FOREIGN KEY ({key}) REFERENCES p ({key})); INSERT INTO c SELECT * FROM p"
+    with opened(tmp_path / "a.db", schema, migrations=[child, "UPDATE p SET a = NULL WHERE a > 100"]) as machine:
+        assert steps_of(machine, lambda: migrate(machine)) < 500 * 200
+        with pytest.raises(sqlite3.IntegrityError, match="400 more rows"):
+            migrate(machine, 3)
+
+
 def test_it_may_use_harmless_pragmas_which_end_with_it(tmp_path):
     def migration(db, context):
         db.executescript("PRAGMA foreign_keys = OFF; PRAGMA main.defer_foreign_keys=1; pragma legacy_alter_table(on)")
@@ -137,7 +147,7 @@ def test_it_may_use_harmless_pragmas_which_end_with_it(tmp_path):
                 db.execute(sql)
 
     with opened(tmp_path / "a.db", SHOP.format(""), migrations=[migration]) as machine:
-        with pytest.raises(sqlite3.NotSupportedError, match="PRAGMA"):
+        with pytest.raises(sqlite3.NotSupportedError, match=r"PRAGMA .* cluster upgrade"):
             migrate(machine, rules=2)
         migrate(machine)
         assert machine._database.writer.own("PRAGMA legacy_alter_table").fetchall() == [(0,)]
