@@ -39,6 +39,7 @@ _SETTINGS = (
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
 # Full-text indexes and ALTER TABLE use the others internally.
 _HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check"}
+_MIGRATING = _HARMLESS_PRAGMAS | MIGRATION_PRAGMAS
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
 _FAULTS = {
     sqlite3.SQLITE_CORRUPT_INDEX: "an index does not match its rows; what it computes must be deterministic",
@@ -70,6 +71,8 @@ _UNGUARDED_TABLES = f"""SELECT name, {_IS_COUNTED} FROM sqlite_master t
 
 
 class Writer(Connection):
+    _before: orphans.Before
+
     def __init__(self, path: Path, mode: str, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
         super().__init__(path, mode, on_connect=on_connect)
         self._functions = Functions(self)
@@ -126,7 +129,10 @@ class Writer(Connection):
                 self._control(f"PRAGMA {name} = {is_on:d}")
 
     def _guard_deferred(self) -> None:
-        self._deferred.guard() if self.pragmas["foreign_keys"] else self._deferred.unguard()
+        if self.pragmas["foreign_keys"]:
+            self._deferred.guard()
+        else:
+            self._deferred.unguard()
 
     def begin(self) -> None:
         """Begin a batch, unless one is open."""
@@ -432,8 +438,7 @@ class Writer(Connection):
             # SQLite itself reads its catalogue to change it.
             if is_local and not (self._changes_schema and name.endswith("_master")):
                 return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")
-        is_allowed = name in _HARMLESS_PRAGMAS or (self.is_migrating and name in MIGRATION_PRAGMAS)
-        if action == sqlite3.SQLITE_PRAGMA and not is_allowed:
+        if action == sqlite3.SQLITE_PRAGMA and name not in (_MIGRATING if self.is_migrating else _HARMLESS_PRAGMAS):
             return refused(f"pragma_{name}", "it differs between nodes")
         if action == sqlite3.SQLITE_CREATE_VTABLE and detail.lower() in _LOCAL_TABLES:
             return refused(detail, "it differs between nodes")

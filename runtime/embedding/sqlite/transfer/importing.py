@@ -59,7 +59,7 @@ class Import:
         self._stale, self.reworded, self.schema = checked.stale, found.reworded, found.schema
         self.pragmas = unusual(pragmas)
         self.origin = self.digest
-        """It is equal for imports that make the same state. Release 0.7.0 made another one of deferred keys."""
+        """It is equal for imports that make the same state. Release 0.7.0 made another, without deferred keys."""
         if self.pragmas or self.reworded != self.schema:
             self.origin = hashlib.sha256(self.digest.encode() + fingerprint_with(self.schema, pragmas)).hexdigest()
         self.findings = [*found.findings, *(Finding("note", "integrity", line) for line in checked.unchecked)]
@@ -90,13 +90,10 @@ class Import:
             db.execute(statement)
         db.execute(f"INSERT INTO {IMPORTED} VALUES (?, ?)", fields)
         store(db.execute, 1, self.pragmas)
-        for version, schema in (
-            (1, self.schema),
-            *[(REWORDED_VERSION, self.reworded)] * (self.reworded != self.schema),
-        ):
-            db.execute(
-                f"INSERT INTO {OWN_PREFIX}_versions VALUES (?, ?)", (version, fingerprint_with(schema, self.pragmas))
-            )
+        add_version = f"INSERT INTO {OWN_PREFIX}_versions VALUES (?, ?)"
+        db.execute(add_version, (1, fingerprint_with(self.schema, self.pragmas)))
+        if self.reworded != self.schema:
+            db.execute(add_version, (REWORDED_VERSION, fingerprint_with(self.reworded, self.pragmas)))
         # A machine checks its schema only against a file that has a bookmark. It replaces this one by its own.
         db.execute(f"INSERT INTO {OWN_PREFIX}_bookmarks VALUES (0, x'')")
 
