@@ -39,6 +39,7 @@ _SETTINGS = (
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
 # Full-text indexes and ALTER TABLE use the others internally.
 _HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check"}
+_MIGRATING = _HARMLESS_PRAGMAS | MIGRATION_PRAGMAS
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
 _FAULTS = {
     sqlite3.SQLITE_CORRUPT_INDEX: "an index does not match its rows; what it computes must be deterministic",
@@ -50,6 +51,10 @@ _FAULTS = {
 The statement may be half done, so the whole command fails. If the cause is damage, it fails only on this node.
 """
 _USED_UP = "an AUTOINCREMENT key has no values left; lower the largest key, and its value in sqlite_sequence"
+_NEEDS_LEVEL = (
+    "From feature level 8, a migration may defer keys and use some pragmas: run  fencepost cluster upgrade  and then  "
+    "fencepost machine dismiss"
+)
 _HIGH_ROWID = NO_ROWID - 2**32
 """From here, one statement can take the last values of a sequence. When it fails, that is undone."""
 _HAS_HIGH_SEQUENCE = f"SELECT 1 FROM main.sqlite_sequence WHERE seq >= {_HIGH_ROWID} -- internal"
@@ -66,6 +71,8 @@ _UNGUARDED_TABLES = f"""SELECT name, {_IS_COUNTED} FROM sqlite_master t
 
 
 class Writer(Connection):
+    _before: orphans.Before
+
     def __init__(self, path: Path, mode: str, *, compare: bool = False, on_connect: OnConnect | None = None) -> None:
         super().__init__(path, mode, on_connect=on_connect)
         self._functions = Functions(self)
@@ -122,7 +129,10 @@ class Writer(Connection):
                 self._control(f"PRAGMA {name} = {is_on:d}")
 
     def _guard_deferred(self) -> None:
-        self._deferred.guard() if self.pragmas["foreign_keys"] else self._deferred.unguard()
+        if self.pragmas["foreign_keys"]:
+            self._deferred.guard()
+        else:
+            self._deferred.unguard()
 
     def begin(self) -> None:
         """Begin a batch, unless one is open."""
@@ -197,6 +207,10 @@ class Writer(Connection):
         self._before, self._touched = before, set()
         try:
             self.lend(context, function, arguments)
+        except sqlite3.NotSupportedError as error:
+            if self.is_migrating or not str(error).startswith(("PRAGMA", "INITIALLY DEFERRED")):
+                raise
+            raise sqlite3.NotSupportedError(f"{error}. {_NEEDS_LEVEL}") from error
         finally:
             was_migrating, self.is_migrating = self.is_migrating, False
             if was_migrating and self.failure is None:
@@ -424,8 +438,7 @@ class Writer(Connection):
             # SQLite itself reads its catalogue to change it.
             if is_local and not (self._changes_schema and name.endswith("_master")):
                 return refused(f"reading {name}.{detail or '*'}", "it differs between nodes")
-        is_allowed = name in _HARMLESS_PRAGMAS or (self.is_migrating and name in MIGRATION_PRAGMAS)
-        if action == sqlite3.SQLITE_PRAGMA and not is_allowed:
+        if action == sqlite3.SQLITE_PRAGMA and name not in (_MIGRATING if self.is_migrating else _HARMLESS_PRAGMAS):
             return refused(f"pragma_{name}", "it differs between nodes")
         if action == sqlite3.SQLITE_CREATE_VTABLE and detail.lower() in _LOCAL_TABLES:
             return refused(detail, "it differs between nodes")
