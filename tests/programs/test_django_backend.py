@@ -8,6 +8,12 @@ from . import market
 
 pytestmark = pytest.mark.slow
 
+PYTEST_INI = """[pytest]
+addopts = -q --tb=short -p no:schemathesis
+asyncio_mode = auto
+asyncio_default_fixture_loop_scope = function
+filterwarnings = error
+"""
 TESTS = """from django.contrib.auth.models import Group
 from django.db import connection
 from django.test import TestCase
@@ -28,7 +34,8 @@ def project(tmp_path_factory):
 def test_orm_and_migrations_run_in_the_machine(project):
     shutil.copy(market.HERE / "cases.py", project)
     (project / "conftest.py").write_text("import django\ndjango.setup()\n")
-    market.python(project, "-m", "pytest", "-q", "-W", "error", "-p", "no:schemathesis", "--asyncio-mode=auto", "cases.py")
+    (project / "pytest.ini").write_text(PYTEST_INI)
+    market.python(project, "-m", "pytest", "cases.py")
 
 
 def test_commands_of_the_developer_work_without_a_database(project):

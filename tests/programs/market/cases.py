@@ -2,20 +2,20 @@
 
 import asyncio
 import datetime
+import importlib
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from decimal import Decimal
-from io import StringIO
 
 import pytest
 from django.contrib.auth import authenticate
 from django.contrib.auth.models import Group, Permission, User
 from django.contrib.contenttypes.models import ContentType
+from django.contrib.sessions.backends.db import SessionStore
 from django.core.exceptions import ImproperlyConfigured
-from django.core.management import call_command
 from django.db import IntegrityError, NotSupportedError, connections, transaction
 from django.db.models import F, StdDev
 from django.db.models.functions import MD5, Random, TruncMonth
@@ -36,7 +36,7 @@ from fencepost import (
 from fencepost.jepsen.cluster.local import free_port
 from fencepost.testing import Cluster, check_state_machine, simulate
 
-FIRST = django_migration("auth.0012_alter_user_first_name_max_length", "shop.0001_initial")
+FIRST = django_migration("admin.0001_initial", "auth.0012_alter_user_first_name_max_length", "shop.0001_initial")
 SECOND = django_migration("shop.0002_codes")
 BYTES_MAX = 1 << 22
 
@@ -325,7 +325,7 @@ def test_migration_stops_at_its_names_spares_old_orphans_and_never_goes_back(tmp
         pair.migrate(2)
         assert pair.read(coupons) == 0
         pair.apply(lambda: Customer.objects.create(user=User.objects.create_user("ada")))
-        pair.apply(sql("INSERT INTO shop_order SELECT 1, 'a', 0, '2020-01-01', id FROM shop_customer"))
+        pair.apply(sql("INSERT INTO shop_order SELECT 1, id, 0, '2020-01-01', id FROM shop_customer"))
         pair.apply(lambda: Line.objects.create(order_id=1, amount=1))
         for machine in pair.machines:
             with closing(sqlite3.connect(machine._path)) as db, db:
@@ -347,24 +347,33 @@ def test_migration_that_has_run_cannot_be_given_other_names(tmp_path):
 
 @pytest.mark.parametrize("names", [(), ("shop",), ("shop.0002",), ("shop.0001_initial", "shop.zero")])
 def test_migration_needs_exact_names(names):
-    with pytest.raises(ConfigurationError, match="Django has no migration"):
+    with pytest.raises(ConfigurationError, match=r"Django has no migration.*\nthe latest ones are.*shop\.0002_codes"):
         django_migration(*names)
 
 
-def test_names_stay_valid_when_migrations_are_squashed(tmp_path, request):
-    before = django_migration("contenttypes.0002_remove_content_type_name", "auth.0011_update_proxy_permissions")
-    (tmp_path / "partly").mkdir()
-    with closing(Pair(tmp_path / "partly", [before, FIRST, lambda *both: after[-1](*both)])) as partly:
-        partly.migrate(2)
-        partly.migrate(3)
-        call_command("squashmigrations", "shop", "0002", squashed_name="all", interactive=False, stdout=StringIO())
-        squashed = request.config.rootpath / "shop/migrations/0001_all.py"
+SQUASHED = """from django.db import migrations
+from importlib import import_module
+
+class Migration(migrations.Migration):
+    replaces = [("shop", "0001_initial"), ("shop", "0002_codes")]
+    first, second = (import_module("shop.migrations." + name).Migration for _, name in replaces)
+    dependencies, operations = first.dependencies, [*first.operations, *second.operations]
+"""
+
+
+def test_names_stay_valid_when_migrations_are_squashed(tmp_path_factory, request):
+    squashed = request.config.rootpath / "shop/migrations/0001_all.py"
+    squashed_name = []
+    steps = [FIRST, lambda db, context: squashed_name[0](db, context)]
+    with closing(Pair(tmp_path_factory.mktemp("halfway"), steps)) as halfway:
+        halfway.migrate(2)
+        squashed.write_text(SQUASHED)
         request.addfinalizer(squashed.unlink)
-        squashed.write_text(squashed.read_text().replace("shop.migrations.0002_codes.give_codes", "print"))
-        after = [django_migration("shop.0001_initial"), django_migration("shop.0001_all")]
-        partly.migrate(4)
-        assert partly.read(Coupon.objects.count) == 0
-    with closing(Pair(tmp_path, after)) as new:
+        importlib.invalidate_caches()
+        squashed_name.append(django_migration("shop.0001_all"))
+        halfway.migrate(3)
+        assert halfway.read(Coupon.objects.count) == 0
+    with closing(Pair(tmp_path_factory.mktemp("new"), [django_migration("shop.0002_codes")])) as new:
         new.migrate(2)
         assert new.read(Coupon.objects.count) == 0
 
@@ -411,5 +420,12 @@ def test_simulated_cluster_keeps_its_answers_through_a_change_of_leader():
     simulate(failover(), seed=1)
 
 
-def test_check_state_machine_accepts_the_project():
-    check_state_machine(lambda path: make(path, sign_up), [SignUp("ada"), SignUp("ada")], other_processes=False)
+def test_check_state_machine_accepts_random_keys():
+    @with_django
+    def log_in(connection, context, name: str) -> str:
+        (session := SessionStore()).update({"name": name})
+        session.create()
+        return session.session_key
+
+    steps = [django_migration("sessions.0001_initial")]
+    check_state_machine(lambda path: make(path, log_in, steps), ["ada", "bob"], other_processes=False)

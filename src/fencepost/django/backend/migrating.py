@@ -41,5 +41,6 @@ def _keys(loader: Any, names: Sequence[str]) -> list[tuple[str, str]]:
     known |= {key: key for key in loader.graph.nodes}
     by_name = {".".join(name): key for name, key in known.items()}
     if unknown := [name for name in names if name not in by_name] if names else ["without a name"]:
-        raise ConfigurationError(f"Django has no migration {unknown[0]}", next_step='name it as in "shop.0001_initial"')
+        latest = [".".join(key) for key in loader.graph.leaf_nodes()]
+        raise ConfigurationError(f"Django has no migration {unknown[0]}", next_step=f"the latest ones are {latest}")
     return [by_name[name] for name in names]
