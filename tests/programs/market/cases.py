@@ -228,6 +228,17 @@ def test_iterator_outlasts_a_rollback(pair):
     assert pair.apply(lambda: list(proposal())) == ["a", "b", "c"]
 
 
+def test_cursor_can_be_used_again_after_a_rollback(pair):
+    def proposal():
+        with connections["default"].cursor() as cursor:
+            for name in "aab":
+                with suppress(IntegrityError), transaction.atomic():
+                    cursor.execute("INSERT INTO auth_group (name) VALUES (%s)", [name])
+
+    pair.apply(proposal)
+    assert pair.groups() == ["a", "b"]
+
+
 def test_raw_sql_takes_the_placeholders_of_django_and_does_not_show_our_tables(pair):
     def proposal():
         with (connection := connections["default"]).cursor() as cursor:

@@ -1,7 +1,6 @@
 """What Django loads for the ``ENGINE``, and uses outside the machine. There it connects only to a test's database."""
 
 import warnings
-from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError
@@ -17,17 +16,14 @@ class OutsideMachine(ImproperlyConfigured, OperationalError):  # type: ignore[mi
 
 
 class Features(features.DatabaseFeatures):  # type: ignore[misc]  # Django has no types.
-    supports_json_field, max_query_params = True, 999  # Django would ask the database for these.
+    supports_json_field = True  # Django would ask the database, also in manage.py check.
 
 
 class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
     features_class = Features
+    cursor = base.DatabaseWrapper.cursor.__wrapped__  # On a loop, Django would first advise a thread, which is no help.
 
     def ensure_connection(self) -> None:
         if not self.is_in_memory_db():
             raise OutsideMachine(f"{_OUTSIDE}: in apply or a query, before it returns, or in a django_migration")
         super().ensure_connection()
-
-    def cursor(self) -> Any:
-        self.ensure_connection()  # On a node's loop, Django would first advise to use a thread, which does not help.
-        return super().cursor()

@@ -16,12 +16,18 @@ _INSPECTION = re.compile(r'PRAGMA (table_x?info|index_(?:list|info)|foreign_key_
 
 class Cursor(_Cursor):
     def execute(self, sql: str, parameters: Any = None) -> Any:
+        self._renew()
         if match := _INSPECTION.fullmatch(sql):
             return super().execute(f"SELECT * FROM pragma_{match[1]}(?)", (match[2],))
         return super().execute(sql) if parameters is None else super().execute(_marked(sql, parameters), parameters)
 
     def executemany(self, sql: str, rows: Any) -> Any:
+        self._renew()
         return self._cursor.executemany(_marked(sql, next(iter(rows := list(rows)), ())), rows)
+
+    def _renew(self) -> None:
+        self.close()  # A rollback may have done so already, but Django's cursors outlast one.
+        self._rows = self._cursor = self._driver.db.cursor()
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self.fetchone, None)
@@ -71,11 +77,8 @@ class Lent(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
         """Foreign keys are off in a migration of the machine, and only there."""
         return getattr(self.connection.db, "is_migrating", False)
 
-    def enable_constraint_checking(self) -> None:
-        """The machine checks them at the end. Unlike Django, it does not blame a migration for old orphans."""
-
     def check_constraints(self, table_names: list[str] | None = None) -> None:
-        if not self.disable_constraint_checking():
+        if not self.disable_constraint_checking():  # The machine checks a migration itself, and spares old orphans.
             super().check_constraints(table_names)
 
 

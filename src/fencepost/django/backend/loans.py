@@ -33,7 +33,7 @@ def run(db: object, function: Callable[[Any], R]) -> R:
         apps.get_model("contenttypes", "ContentType").objects.clear_cache()
     driver, outside = Driver(db), connections[aliases[0]]
     connections[outside.alias] = connection = Lent(driver, outside.settings_dict, outside.alias)
-    driver.is_connected = True
+    vars(driver).update(is_connected=True, getlimit=db.getlimit)
     try:
         result = function(connection)
         connection._rollback()  # Closing a connection also undoes a transaction that was left open.

@@ -49,6 +49,6 @@ def django_migration(*names: str) -> Callable[[sqlite3.Connection, ApplyContext]
 
 def add_django_functions(db: sqlite3.Connection) -> None:
     """The ``on_connect`` of a :class:`SqliteMachine` that runs Django. It adds the functions that Django's SQL uses."""
-    from .functions import add
+    from . import functions
 
-    add(db)
+    functions.add(db)
