@@ -52,6 +52,7 @@ class LeaderStory(Story):
         mishaps: list[Event] = [partial(self._spoil, each) for each in on_files]
         mishaps += [partial(self._in_an_outage, partial(self._spoil, each)) for each in on_files[1:]]
         mishaps += [self._shake_all, self._shake_all, self._shake_one, self._shake_one]
+        mishaps += [partial(self._in_an_outage, self._shake_one)]
         events = chance.sample(changes, chance.random() < 0.8) + chance.sample(mishaps, chance.random() < 0.8)
         if len(fleet.names) % 2 and chance.random() < 0.15:
             events.append(self._add_member)
@@ -153,11 +154,11 @@ class LeaderStory(Story):
         await self._send_bursts(0.15)
         fleet.shaky = set()
 
-    async def _shake_one(self) -> None:
+    async def _shake_one(self, name: str = "") -> None:
         """One node has another SQL function. If it leads, it alone can replay a shaky payment."""
         fleet = self._fleet
         self._causes.add("shaky")
-        fleet.odd = {self._victim()}
+        fleet.odd = {name or self._victim()}
         fleet.note(f"the SQL function of {fleet.odd} is odd")
         self._promises.suspects |= fleet.odd
         await self._send_bursts(0.15)

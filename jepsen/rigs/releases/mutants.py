@@ -1,21 +1,26 @@
-"""Bugs in the verdicts about a machine. Each is listed with a seed that catches it, which is tried first."""
+"""Bugs in the verdicts and the trials. Each is listed with a seed that catches it, which is tried first."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
+from ....runtime.embedding.applying.applier import ProposalApplier
+from ....runtime.embedding.applying.trials import run_trial
 from ....runtime.embedding.hosts.staging import Staging
+from ....runtime.embedding.sqlite.recording import replay
 from ....runtime.embedding.verdicts.checker import Checker
 from ....runtime.embedding.verdicts.decide import _on_tie, decide
 from ....runtime.embedding.verdicts.gate import ProgramGate
 from ....runtime.embedding.verdicts.rejoining import Rejoining
 from ....runtime.embedding.verdicts.repair import Repair
 from ....runtime.embedding.verdicts.scans import Scans
+from ....runtime.embedding.verdicts.sequencer import Sequencer
 from ...proof.mutants.mutant import Mutant, mutants_of
 from .rules import History
 from .run import problem_in
 
 _mutant = mutants_of("verdicts")
+_on_leader = mutants_of("trials")
 _EDITS_WIN_TIES = ((Checker.report, "self._edited_at > 0", "False"),)
 """A node that has noticed an edit loses a tie. That would hide the faults in what follows a wrong winner."""
 
@@ -62,6 +67,47 @@ MUTANTS: dict[Mutant, int] = {
         "no finding after a lost tie", Checker._has_lost, "if not is_firm", "if False", None, _EDITS_WIN_TIES
     ): 900559,
     _mutant("a finding after every lost vote", Checker._has_lost, "if not is_firm", "if True"): 900359,
+    _on_leader(
+        "an entry counts although its base has changed",
+        ProposalApplier._is_void,
+        "(entry.term, self.applied, self.version)",
+        "(entry.term, recorded.base, self.version)",
+    ): 1000000,
+    _on_leader(
+        "a repeat counts although its id is not remembered",
+        ProposalApplier._is_void,
+        "recorded.status == Status.VOID and self._is_new(envelope)",
+        "False",
+    ): 1000000,
+    _on_leader(
+        "a rejection counts although its base has changed",
+        ProposalApplier._is_void,
+        "if (recorded.term,",
+        "if recorded.status != REJECTED and (recorded.term,",
+    ): 1000000,
+    _on_leader("a replay does not compare its rows", replay, "if db.compares and", "if False and"): 1000000,
+    _on_leader(
+        "a node runs the program in place of the replay",
+        ProposalApplier._apply,
+        "if recalled or self._recorded is None:",
+        "if True:",
+    ): 1000000,
+    _on_leader(
+        "a node runs a migration in place of the replay",
+        ProposalApplier._raise_version,
+        "if recalled is None and self._recorded is not None:",
+        "if False:",
+    ): 1000000,
+    _on_leader("an entry lacks its commands", run_trial, "script, applier.enqueued", "script, ()"): 1000000,
+    _on_leader(
+        "the id of a proposal that has raised is forgotten",
+        ProposalApplier.apply,
+        " or recorded.status == status:",
+        ":",
+    ): 1000000,
+    _on_leader(
+        "a leader with an edited file goes on", Sequencer.trouble.fget, "if self._checker.is_edited and", "if False and"
+    ): 1000000,
 }
 
 
