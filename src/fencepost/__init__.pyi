@@ -61,6 +61,9 @@ from .base.errors import (
 from .base.principal import PermissionDenied as PermissionDenied, Unauthenticated as Unauthenticated
 from .base.token import FencingToken as FencingToken
 from .base.values import ExactNumber as ExactNumber
+from .django.backend.public import add_django_functions as add_django_functions
+from .django.backend.public import django_migration as django_migration
+from .django.backend.public import with_django as with_django
 from .leases.state.token import ScopeToken as ScopeToken
 from .outbox.handlers import (
     ClaimContext as ClaimContext,
@@ -112,6 +115,7 @@ from .runtime.embedding.protocols import (
     StateMachine as StateMachine,
 )
 from .runtime.embedding.settings import NodeSettings as NodeSettings
+from .runtime.embedding.sqlite.alchemy.public import alembic_upgrade as alembic_upgrade
 from .runtime.embedding.sqlite.alchemy.public import schema_sql as schema_sql
 from .runtime.embedding.sqlite.alchemy.public import with_session as with_session
 from .runtime.embedding.sqlite.machine import SqliteMachine as SqliteMachine
