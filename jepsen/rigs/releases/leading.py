@@ -79,7 +79,7 @@ class LeaderStory(Story):
 
         await until("all nodes are sound", lambda: all(map(is_sound, fleet.names)))
         await asyncio.sleep(2)  # The monitor may still get a finding about them.
-        self._promises.suspects.clear()
+        self._promises.suspects, self._promises.odd = set(), set()
 
     async def see_consequences(self) -> None:
         def have_arrived() -> bool:
@@ -161,6 +161,7 @@ class LeaderStory(Story):
         fleet.odd = {name or self._victim()}
         fleet.note(f"the SQL function of {fleet.odd} is odd")
         self._promises.suspects |= fleet.odd
+        self._promises.odd |= fleet.odd
         await self._send_bursts(0.15)
         fleet.odd = set()
 

@@ -73,12 +73,7 @@ MUTANTS: dict[Mutant, int] = {
         "(entry.term, self.applied, self.version)",
         "(entry.term, recorded.base, self.version)",
     ): 1000000,
-    _on_leader(
-        "a repeat counts although its id is not remembered",
-        ProposalApplier._is_void,
-        "recorded.status == Status.VOID and self._is_new(envelope)",
-        "False",
-    ): 1000000,
+    _on_leader("the log is not compacted at the switch", Sequencer._compact, "and has_snapshots", "and False"): 1000000,
     _on_leader(
         "a rejection counts although its base has changed",
         ProposalApplier._is_void,

@@ -25,9 +25,15 @@ class Promises(Majorities):
         """Whether every node still runs a program that stores random values."""
         self.suspects: set[str] = set()
         """The nodes whose file or SQL function the story has spoiled, until they have healed."""
+        self.odd: set[str] = set()
+        """Those of them whose SQL function is odd."""
 
     def look(self, voters: Sequence[Voter], *, is_split: bool = False) -> None:
-        pass
+        """If an odd node is needed for a majority, an entry is abandoned, and those that have replayed it give way."""
+        others = [each for each in voters if each.name not in self.odd]
+        able = [each for each in others if each.is_present and each.is_ready and not each.is_behind]
+        if self.odd and 2 * len(able) <= len(voters):
+            self.suspects.update(each.name for each in others)
 
     def split(self, reason: str) -> None:
         if self.may_split:
