@@ -11,7 +11,7 @@
 #   make judge     a shop on real processes under faults, judged from outside; see ARGS=--help
 #   make store     a store on SQLite in five processes, under faults and an upgrade; see ARGS=--help
 #   make programs  other people's programs in three processes, under kills and a migration; installs them in build/
-#   make releases  careless releases of an embedded program, simulated: 100 seeds; see ARGS=--help
+#   make releases  careless releases of an embedded program, simulated: 200 seeds; see ARGS=--help
 #   make bank      20,000 withdrawals of examples/bank in five processes, under faults; see ARGS=--help
 #   make log       a Log under faults, simulated and in five processes; see ARGS=--help
 #   make compat    the programs and data of every release against this source; see tests/compat/README.md

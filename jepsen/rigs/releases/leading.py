@@ -48,7 +48,7 @@ class LeaderStory(Story):
         changes += [self._roll_back]
         if "migration" not in self.release:
             changes += [self._fail_migration, partial(self._toggle, "migration")] * 2
-        on_files = [self._alter, self._alter, self._lose_file, partial(self._flip_bit, in_header=True)]
+        on_files: list[Mishap] = [self._alter, self._alter, self._lose_file, partial(self._flip_bit, in_header=True)]
         mishaps: list[Event] = [partial(self._spoil, each) for each in on_files]
         mishaps += [partial(self._in_an_outage, partial(self._spoil, each)) for each in on_files[1:]]
         mishaps += [self._shake_all, self._shake_all, self._shake_one, self._shake_one]

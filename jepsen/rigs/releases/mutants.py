@@ -101,7 +101,10 @@ MUTANTS: dict[Mutant, int] = {
         ":",
     ): 1000000,
     _on_leader(
-        "a leader with an edited file goes on", Sequencer.trouble.fget, "if self._checker.is_edited and", "if False and"
+        "a leader with an edited file goes on",
+        vars(Sequencer)["trouble"].fget,
+        "if self._checker.is_edited and",
+        "if False and",
     ): 1000000,
 }
 

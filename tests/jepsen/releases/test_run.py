@@ -4,14 +4,15 @@ import pytest
 
 from fencepost.jepsen.rigs.releases.mutants import MUTANTS, catch
 from fencepost.jepsen.rigs.releases.rules import History
-from fencepost.jepsen.rigs.releases.run import problem_in, run
+from fencepost.jepsen.rigs.releases.run import LEADER_SEEDS_FROM, problem_in, run
 
 
 @pytest.mark.slow
-def test_seed_repeats_its_run():
+@pytest.mark.parametrize("seed", [13, LEADER_SEEDS_FROM + 1])
+def test_seed_repeats_its_run(seed):
     first, second = History(), History()
-    run(13, first)
-    run(13, second)
+    run(seed, first)
+    run(seed, second)
     assert first.payments
     assert (first.payments, first.reads, first.mails) == (second.payments, second.reads, second.mails)
 
@@ -31,4 +32,5 @@ def test_fault_can_be_planted(mutant):
 @pytest.mark.endure
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_planted_fault_is_caught(mutant):
-    assert catch(mutant, range(1, 101))
+    first = LEADER_SEEDS_FROM if mutant.area == "trials" else 1
+    assert catch(mutant, range(first, first + 100))
