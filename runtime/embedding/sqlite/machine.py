@@ -105,7 +105,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         if os.fspath(path) in ("", ":memory:"):
             raise ConfigurationError("a SqliteMachine needs a file", next_step="give it a path")
         if isinstance(migrations, str | Mapping):
-            kind = "a string" if isinstance(migrations, str) else "a dict"
+            kind = "a dict" if hasattr(migrations, "keys") else "a string"
             raise ConfigurationError(f"migrations is {kind}", next_step="pass a list, with one item for each version")
         if apply_on not in ("all", "leader"):
             raise ConfigurationError(f"apply_on is {apply_on!r}", next_step='pass "leader" or "all"')
