@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Literal, TypeVar
 
 from ....base.errors import ConfigurationError, ProposalRejected, StateMismatch, StorageCorrupt, StorageError
-from ....storage.shortage import patiently
+from ....storage.shortage import patiently, shortage_behind
 from ..applying.applier import BatchLost
 from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
 from ..hosts.disk.upkeep import FileFacts, NotRewritten
@@ -70,7 +70,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     ``pragmas`` states the settings of SQLite that change results, such as ``{"foreign_keys": False}``. Foreign keys are
     on by default, and the others off. Like the schema, they must stay as they are: a dict in ``migrations`` changes
-    them. A migration runs with foreign keys off, and fails if it adds a violation.
+    them. A migration runs with foreign keys off. It fails if it adds a violation, unless it works with them on.
 
     With ``apply_on="leader"``, only the leader runs ``apply`` and the migrations, and every node replays the SQL that
     they have written. They may then use clocks and random values, and their logic may change without a version. They
@@ -212,8 +212,8 @@ class SqliteMachine(DiskStateMachine[C, R]):
             database.writer.begin()
             for statement in OWN_TABLES:
                 database.writer.own(statement)
-            try:
-                self._take_step(database.writer, context := ApplyContext(0, 0, 0), *self._step(1))
+            try:  # The schema knows no rules, and must make the file that earlier releases make.
+                self._take_step(database.writer, context := ApplyContext(0, 0, 0), *self._step(1), keys_off=False)
             except sqlite3.Error as error:
                 raise ConfigurationError(f"the schema of {self} fails: {error}", next_step="correct it") from error
             if context._close():
@@ -233,11 +233,27 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def migrate(self, context: ApplyContext) -> None:
         """Run the migration to ``context.version`` in the current batch. The node calls this."""
-        self._migrate(context, *self._step(context.version))
-
-    def _migrate(self, context: ApplyContext, step: _Step, fingerprint: bytes) -> None:
+        db, (step, digest) = self._database.writer, self._step(context.version)
+        enqueued = context._enqueued() or []
+        earlier = len(enqueued)
         try:
-            self._take_step(self._database.writer, context, step, fingerprint)
+            self._migrate(context, step, digest, keys_off=True)
+        except sqlite3.IntegrityError as violation:
+            # Up to release 0.7.0, migrations had foreign keys on, so this one may rely on a cascade. Those of Alembic
+            # and Django, which have a fingerprint, never do.
+            if not (db.has_migrated and db.pragmas["foreign_keys"]) or hasattr(step, "_fingerprint"):
+                raise
+            del enqueued[earlier:], db.recorded[:]
+            try:
+                self._migrate(context, step, digest, keys_off=False)
+            except Exception as error:
+                if isinstance(error, StorageError | BatchLost) or shortage_behind(error):
+                    raise
+                raise violation from None
+
+    def _migrate(self, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_off: bool) -> None:
+        try:
+            self._take_step(self._database.writer, context, step, fingerprint, keys_off=keys_off)
         except StateDamaged as error:
             raise self._unless_damaged() from error
 
@@ -262,8 +278,8 @@ class SqliteMachine(DiskStateMachine[C, R]):
             raise self._unless_damaged() from error
 
     def _replay_migration(self, context: ApplyContext, data: bytes) -> None:
-        script = decode_script(data)
-        self._migrate(context, lambda *_: replay(self._database.writer, script), script.fingerprint)
+        db, script = self._database.writer, decode_script(data)
+        self._migrate(context, lambda *_: replay(db, script), script.fingerprint, keys_off=script.has_keys_off)
 
     def _unless_damaged(self) -> BatchLost:
         """Raise :class:`StateDamaged` if a check confirms what SQLite has said. Otherwise only the entry has failed."""
@@ -276,13 +292,13 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _step(self, version: int) -> tuple[_Step, bytes]:
         return self._steps[version - 1], self._fingerprint(version)
 
-    def _take_step(self, db: Writer, context: ApplyContext, step: _Step, fingerprint: bytes) -> None:
+    def _take_step(self, db: Writer, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_off: bool) -> None:
         function: Callable[..., object] = db.executescript if isinstance(step, str) else step
         arguments = (step,) if isinstance(step, str) else (db, context)
-        if context.version == 1:  # The schema knows no rules, and must make the file that earlier releases make.
-            db.lend(context, function, arguments)
-        else:
+        if keys_off:
             db.migrate(context, function, arguments, before=self._database.view)
+        else:
+            db.lend(context, function, arguments)
         with storage_errors("writing", self._path):
             db.own(_ADD_VERSION, (context.version, fingerprint))
 

@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 
-from fencepost import ApplyContext, ProposalRejected, SqliteMachine
+from fencepost import ApplyContext, Outbox, ProposalRejected, SqliteMachine
 from fencepost.base import errors
 from fencepost.runtime.embedding.applying import program
 from fencepost.testing import Cluster, check_state_machine
@@ -19,6 +19,8 @@ CREATE TABLE orders (name PRIMARY KEY, customer INT REFERENCES customers ON DELE
 CREATE TABLE notes (text);
 INSERT INTO customers VALUES (1), (2); INSERT INTO orders VALUES ('a', 1, NULL), ('b', 2, 'a');"""
 OLD = "INSERT INTO orders VALUES ('old', 9, NULL)"
+KEYS_OFF = "PRAGMA foreign_keys = OFF"
+CASCADING = "DELETE FROM customers WHERE id = 2"
 ADD_CUSTOMER = "INSERT INTO customers VALUES (3)"
 
 
@@ -70,7 +72,7 @@ def test_old_orphan_stays(tmp_path, migration, options):
             "FOREIGN KEY constraint failed: orders (customer) REFERENCES customers; "
             "1 more row without a parent: (rowid = 2, customer = 2)",
         ),
-        ("DELETE FROM customers", "2 more rows without a parent: (rowid = 1, customer = 1), (rowid = 2, customer = 2)"),
+        (f"{KEYS_OFF}; DELETE FROM customers", "a parent: (rowid = 1, customer = 1), (rowid = 2, customer = 2)"),
         ("DROP TABLE customers", "2 more rows"),
         ("UPDATE orders SET customer = 8 WHERE customer = 9", "customer = 8"),
         ("INSERT INTO orders VALUES ('twin', 9, NULL)", "1 more row"),
@@ -94,17 +96,21 @@ def test_new_violation_is_named_and_undone(tmp_path, migration, message):
 
 
 def test_statement_that_a_proposal_has_compiled_is_noticed(tmp_path):
-    delete = "DELETE FROM customers WHERE id = ?"
-    with opened(tmp_path / "a.db", SHOP.format(""), migrations=[lambda db, _: db.execute(delete, [2])]) as machine:
-        batch(machine, lambda db: db.execute(delete, [7]))
+    update = "UPDATE customers SET id = 5 WHERE id = ?"
+    with opened(tmp_path / "a.db", SHOP.format(""), migrations=[lambda db, _: db.execute(update, [2])]) as machine:
+        batch(machine, lambda db: db.execute(update, [7]))
         for _ in range(2):
             with pytest.raises(sqlite3.IntegrityError, match="customer = 2"):
                 migrate(machine)
 
 
-def test_only_earlier_rules_cascade(tmp_path):
-    with opened(tmp_path / "a.db", SHOP.format(""), migrations=["DELETE FROM customers WHERE id = 2"]) as machine:
-        migrate(machine, rules=2)
+@pytest.mark.parametrize("rules", [2, 3])
+@pytest.mark.parametrize(
+    "more", ["", "; INSERT INTO orders VALUES ('b', 1, NULL); DELETE FROM orders WHERE name = 'b'"]
+)
+def test_migration_that_relies_on_a_cascade_works_as_in_earlier_releases(tmp_path, rules, more):
+    with opened(tmp_path / "a.db", SHOP.format(""), migrations=[CASCADING + more]) as machine:
+        migrate(machine, rules=rules)
         assert column(machine, "SELECT name FROM orders") == ["a"]
 
 
@@ -205,9 +211,9 @@ class Watched(SqliteMachine):
 
     batches: list[str]
 
-    def _take_step(self, db, context, *more):
+    def _take_step(self, db, context, *more, **named):
         self.batches[-1] += "M" * (context.version > 1)
-        super()._take_step(db, context, *more)
+        super()._take_step(db, context, *more, **named)
 
     def apply(self, context, command: str) -> None:
         self.batches[-1] += "p"
@@ -271,9 +277,34 @@ async def test_cluster_names_the_violation_and_goes_on(apply_on):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("apply_on", ["all", "leader"])
+@simulated
+async def test_only_the_second_run_of_a_migration_counts_if_it_needs_a_cascade(apply_on):
+    outbox, sent, release = Outbox(), [], []
+    outbox.handlers("mail", guarantee="idempotent")
+
+    @outbox.effect(resource="mail")
+    async def mail(context, orders: int) -> None:
+        sent.append(orders)
+
+    def migration(db, context):
+        db.executescript(f"INSERT INTO notes VALUES ('once'); {CASCADING}")
+        mail.enqueue(context, len(db.execute("SELECT * FROM orders").fetchall()))
+
+    async with Cluster(3, outbox=outbox, machine=lambda path: shop(path, release, apply_on)) as cluster:
+        await cluster.nodes["n1"].propose(ADD_CUSTOMER)
+        release.append(migration)
+        await cluster.restart(*cluster.names)
+        await pass_time(5)
+        for node in cluster.nodes.values():
+            assert await rows(node, "SELECT name, text FROM orders, notes") == [("a", "once")]
+    assert sent == [1]
+
+
+@pytest.mark.slow
 @simulated
 async def test_migration_keeps_the_result_of_the_rules_that_its_entry_had(monkeypatch):
-    paths, migrations = [], ["DELETE FROM customers WHERE id = 2"]
+    paths, migrations = [], [f"{CASCADING}; INSERT INTO customers VALUES (2)"]
     monkeypatch.setattr(program, "RULES_VERSION", 2)
     async with Cluster(1, machine=lambda path: paths.append(path) or shop(path, migrations)) as cluster:
         await cluster.nodes["n1"].propose(ADD_CUSTOMER)
