@@ -103,8 +103,8 @@ MUTANTS: dict[Mutant, int] = {
     _on_leader(
         "a leader with an edited file goes on",
         vars(Sequencer)["trouble"].fget,
-        "if self._checker.is_edited and",
-        "if False and",
+        "and self._checker.awaits_scan",
+        "and False",
     ): 1000000,
 }
 

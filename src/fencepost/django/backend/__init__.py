@@ -1,1 +1,1 @@
-"""A database backend that runs Django on the connection of a ``SqliteMachine`` (docs/django.md)."""
+"""A database backend that runs Django on the connection of a ``SqliteMachine`` (docs/reference/django.md)."""
