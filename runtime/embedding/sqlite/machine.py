@@ -234,8 +234,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def migrate(self, context: ApplyContext) -> None:
         """Run the migration to ``context.version`` in the current batch. The node calls this."""
         db, (step, digest) = self._database.writer, self._step(context.version)
-        enqueued = context._enqueued() or []
-        earlier = len(enqueued)
+        earlier = len(context._enqueued() or ())
         try:
             self._migrate(context, step, digest, keys_off=True)
         except sqlite3.IntegrityError as violation:
@@ -243,7 +242,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             # and Django, which have a fingerprint, never do.
             if not (db.has_migrated and db.pragmas["foreign_keys"]) or hasattr(step, "_fingerprint"):
                 raise
-            del enqueued[earlier:], db.recorded[:]
+            del (context._enqueued() or [])[earlier:], db.recorded[:]
             try:
                 self._migrate(context, step, digest, keys_off=False)
             except Exception as error:

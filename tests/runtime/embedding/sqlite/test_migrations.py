@@ -281,7 +281,7 @@ async def test_cluster_names_the_violation_and_goes_on(apply_on):
 @simulated
 async def test_only_the_second_run_of_a_migration_counts_if_it_needs_a_cascade(apply_on):
     outbox, sent, release = Outbox(), [], []
-    outbox.handlers("mail", guarantee="idempotent")
+    outbox.handlers("mail", guarantee="keyed")
 
     @outbox.effect(resource="mail")
     async def mail(context, orders: int) -> None:
