@@ -13,7 +13,8 @@ from ....api.proposals.envelope import Status, decode_result, decode_version, pr
 from ....base.errors import ProposalRejected
 from ....base.units import SECOND
 from ....raft.core.entry import Entry, EntryKind
-from ....runtime.embedding.applying.applier import CannotApply, ProposalApplier, rejection_text
+from ....runtime.embedding.applying.applier import CannotApply, ProposalApplier
+from ....runtime.embedding.applying.error_text import rejection_text
 from ....runtime.embedding.machine_codecs import codecs_of
 from .flat import Flat, difference, flatten
 

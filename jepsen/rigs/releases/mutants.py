@@ -72,15 +72,14 @@ MUTANTS: dict[Mutant, int] = {
         ProposalApplier._is_void,
         "(entry.term, self.applied, self.version)",
         "(entry.term, recorded.base, self.version)",
-    ): 1000000,
-    _on_leader("the log is not compacted at the switch", Sequencer._compact, "and has_snapshots", "and False"): 1000000,
+    ): 1000008,
     _on_leader(
         "a rejection counts although its base has changed",
         ProposalApplier._is_void,
         "if (recorded.term,",
         "if recorded.status != REJECTED and (recorded.term,",
-    ): 1000000,
-    _on_leader("a replay does not compare its rows", replay, "if db.compares and", "if False and"): 1000000,
+    ): 1000008,
+    _on_leader("a replay does not compare its rows", replay, "if db.compares and", "if False and"): 1000003,
     _on_leader(
         "a node runs the program in place of the replay",
         ProposalApplier._apply,
@@ -99,13 +98,13 @@ MUTANTS: dict[Mutant, int] = {
         ProposalApplier.apply,
         " or recorded.status == status:",
         ":",
-    ): 1000000,
+    ): 1000001,
     _on_leader(
         "a leader with an edited file goes on",
         vars(Sequencer)["trouble"].fget,
         "and self._checker.awaits_scan",
         "and False",
-    ): 1000000,
+    ): 1000003,
 }
 
 

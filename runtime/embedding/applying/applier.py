@@ -32,10 +32,9 @@ from ....api.proposals.envelope import (
     unwrap,
 )
 from ....api.proposals.fields import IN_MODELS
-from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageCorrupt, StorageError
+from ....base.errors import CommandInvalid, FieldUnknown, MachineTooOld, ProposalRejected, StorageError
 from ....base.logs import get_logger
 from ....base.units import SECOND
-from ....base.values import encodable
 from ....outbox.service.admission import Demand
 from ....outbox.state.codec import Command, Enqueued, check_command
 from ....raft.core.entry import Entry
@@ -44,6 +43,7 @@ from ....raft.node.waiters.proposals import Void
 from ....storage.shortage import shortage_behind
 from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
+from .error_text import described, name_entry, named, rejection_text, short_text
 from .feeding import Feeds
 from .program import RULES_VERSION, Policy, Program
 from .snapshot_head import Head
@@ -381,16 +381,16 @@ class ProposalApplier(Generic[C, R]):
                 if enqueued := context._close():
                     self._take(enqueued)
         except self._disk_errors as error:
-            _name_entry(error, f"in the migration to version {version}")
+            name_entry(error, f"in the migration to version {version}")
             raise
         except Exception as error:
             if shortage_behind(error):
                 raise
             what = f"the migration to version {version} failed at entry {entry.index}"
             remedy = "correct the migration and start the node again"
-            reason, is_clean = f"{what} ({_described(error)}); {remedy}", self.program.undoes and is_first
+            reason, is_clean = f"{what} ({described(error)}); {remedy}", self.program.undoes and is_first
             is_clean &= not isinstance(error, BatchLost)
-            raise CannotApply(reason, entry.index, _named(error), version=version, is_clean=is_clean) from error
+            raise CannotApply(reason, entry.index, named(error), version=version, is_clean=is_clean) from error
 
     def _context(self, entry: Entry, version: int) -> ApplyContext:
         context = ApplyContext(entry.index, entry.term, entry.time_ns, version)
@@ -438,16 +438,16 @@ class ProposalApplier(Generic[C, R]):
             else:
                 result = self._machine.apply(entry.index, entry.term, command)
         except self._disk_errors as error:
-            _name_entry(error, f"at entry {entry.index}")
+            name_entry(error, f"at entry {entry.index}")
             raise
         except Exception as error:
             if shortage_behind(error):  # Even an import needs a file. Other nodes may well apply the entry.
                 raise
             if self.rejects and isinstance(error, ProposalRejected):
                 return REJECTED, b"", rejection_text(error)
-            reason = f"entry {entry.index} cannot be applied ({_described(error)}); {_UPGRADE}, or correct it"
+            reason = f"entry {entry.index} cannot be applied ({described(error)}); {_UPGRADE}, or correct it"
             is_clean &= not isinstance(error, BatchLost)
-            raise CannotApply(reason, entry.index, _named(error), is_clean=is_clean) from error
+            raise CannotApply(reason, entry.index, named(error), is_clean=is_clean) from error
         names = ""
         if self.enqueued:
             self.feeds.learn(envelope.effect if type(envelope) is Delivery else type(command), self.enqueued)
@@ -478,7 +478,7 @@ class ProposalApplier(Generic[C, R]):
         try:
             (self._machine._replay_migration if version else self._machine._replay)(context, recorded.script)
         except self._disk_errors as error:
-            _name_entry(error, f"at entry {index}")
+            name_entry(error, f"at entry {index}")
             raise
         except Exception as error:
             if shortage_behind(error):
@@ -555,44 +555,13 @@ class ProposalApplier(Generic[C, R]):
             raise
 
 
-def _name_entry(error: Exception, where: str) -> None:
-    """What looks like damage may be caused by the entry itself, and then every node stops at it."""
-    if isinstance(error, StorageCorrupt):
-        error.message += f" ({where})"
-        error.args = (error.message,)
-
-
 def own_bytes(given: bytes) -> bytes:
     """Copy a buffer, which the application may change later. Raises TypeError for anything else, such as text."""
     return given if type(given) is bytes else bytes(memoryview(given))
 
 
-def short_text(error: object) -> str:
-    """An application's error message, made short and encodable."""
-    return encodable(str(error), 1000)
-
-
-def rejection_text(error: ProposalRejected) -> str:
-    try:
-        return short_text(error.message)
-    except Exception:  # A subclass with an ``__init__`` of its own, such as a dataclass, has no message.
-        return _named(error)
-
-
 def has_effect(executed: Executed) -> bool:
     return executed[0] in (APPLIED, Status.RESULT_LOST)
-
-
-def _named(error: Exception) -> str:
-    try:
-        return f"{type(error).__name__}: {short_text(error)}"
-    except Exception:  # Its ``__str__`` is the application's too.
-        return type(error).__name__
-
-
-def _described(error: Exception) -> str:
-    name, _, text = _named(error).partition(": ")
-    return f"{name}: {text!r}"
 
 
 def _result_of_repeat(known: Remembered, digest: bytes) -> ApplyResult:

@@ -38,8 +38,9 @@ from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import ProposalSink
 from ....resources.common.adapter import LocalFenceAdapter
 from ....resources.common.outcomes import BEHIND, again, failed, succeeded, unknown, waits
-from .applier import ProposalApplier, short_text
+from .applier import ProposalApplier
 from .dedupe import DELIVERED
+from .error_text import short_text
 
 FOR_EVER = RetryPolicy(max_attempts=sys.maxsize, lost_max=sys.maxsize)
 """An ending never becomes a dead letter, because a later ending of its command would then overtake it for good."""

@@ -19,7 +19,7 @@ from ....outbox.state.codec import OMITTED_RESULT, PAYLOAD_BYTES_MAX, Enqueued, 
 from ....outbox.state.enqueued import command_of
 from ....transport.client.command import Command, id_text
 from ..protocols import ApplyContext
-from .applier import short_text
+from .error_text import short_text
 
 _BLANK = codec.Command("-", "-", "-", "", b"")
 _UNNAMED = "invalid"

@@ -19,8 +19,9 @@ from ....raft.core.events import KnownCommitted, StateWanted
 from ....raft.node.apply.staging import Captured, Condition, OnCaptured, Phase
 from ....raft.node.observers import LoopObserver
 from ....storage.shortage import LINGER_S, PAUSE_S
-from ..applying.applier import CannotApply, Orders, short_text
+from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch, Job
+from ..applying.error_text import short_text
 from ..applying.trials import Trial, Tried
 from .disk.host import DiskHost
 from .interface import Clearance, MachineHost, Query, Site

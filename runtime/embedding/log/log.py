@@ -13,7 +13,7 @@ from ....base.times import Duration, duration_ns
 from ....transport.client.log.client import LogClient
 from ....transport.client.log.reading import Tail
 from ....transport.client.log.sending import Sender
-from ..applying.applier import short_text
+from ..applying.error_text import short_text
 from ..hosts.interface import MachineHost
 from ..running_node import RunningNode
 from ..sqlite.machine import SqliteMachine

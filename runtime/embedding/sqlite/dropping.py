@@ -1,8 +1,8 @@
 """Drops a table that others refer to, and leaves their rows alone. By the end of the command, their keys must hold.
 
 SQLite first deletes the table's rows, which would fail or cascade, and foreign keys cannot be turned off in a
-transaction. From version 3 of the rules, a migration runs with the keys off and does not come here. This stays for the
-migrations of earlier rules, and for a proposal that drops a table, because that shares its transaction with others.
+transaction. This is for a proposal, which shares its transaction with others, and for a migration that runs with the
+keys on.
 """
 
 from __future__ import annotations

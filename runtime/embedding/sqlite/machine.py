@@ -14,6 +14,7 @@ from typing import Literal, TypeVar
 from ....base.errors import ConfigurationError, ProposalRejected, StateMismatch, StorageCorrupt, StorageError
 from ....storage.shortage import patiently, shortage_behind
 from ..applying.applier import BatchLost
+from ..applying.program import RULES_VERSION
 from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
 from ..hosts.disk.upkeep import FileFacts, NotRewritten
 from ..protocols import ApplyContext, DiskStateMachine
@@ -70,12 +71,15 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     ``pragmas`` states the settings of SQLite that change results, such as ``{"foreign_keys": False}``. Foreign keys are
     on by default, and the others off. Like the schema, they must stay as they are: a dict in ``migrations`` changes
-    them. A migration runs with foreign keys off. It fails if it adds a violation, unless it works with them on.
+    them.
 
     With ``apply_on="leader"``, only the leader runs ``apply`` and the migrations, and every node replays the SQL that
     they have written. They may then use clocks and random values, and their logic may change without a version. They
     must still have no outside effects, because they can run again. By default every node runs them, and they must be
     deterministic.
+
+    On the leader, a migration runs with foreign keys off, and fails if it adds a violation. In the default mode, it
+    runs in that way if it has failed with them on.
     """
 
     _database: Database
@@ -213,7 +217,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             for statement in OWN_TABLES:
                 database.writer.own(statement)
             try:  # The schema knows no rules, and must make the file that earlier releases make.
-                self._take_step(database.writer, context := ApplyContext(0, 0, 0), *self._step(1), keys_off=False)
+                self._take_step(database.writer, context := ApplyContext(0, 0, 0), *self._step(1), keys_on=True)
             except sqlite3.Error as error:
                 raise ConfigurationError(f"the schema of {self} fails: {error}", next_step="correct it") from error
             if context._close():
@@ -233,26 +237,22 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def migrate(self, context: ApplyContext) -> None:
         """Run the migration to ``context.version`` in the current batch. The node calls this."""
-        db, (step, digest) = self._database.writer, self._step(context.version)
-        earlier = len(context._enqueued() or ())
-        try:
-            self._migrate(context, step, digest, keys_off=True)
-        except sqlite3.IntegrityError as violation:
-            # Up to release 0.7.0, migrations had foreign keys on, so this one may rely on a cascade. Those of Alembic
-            # and Django, which have a fingerprint, never do.
-            if not (db.has_migrated and db.pragmas["foreign_keys"]) or hasattr(step, "_fingerprint"):
-                raise
-            del (context._enqueued() or [])[earlier:], db.recorded[:]
+        db, step = self._database.writer, self._step(context.version)
+        has_choice = context.__dict__.get("rules", RULES_VERSION) >= 3 and db.pragmas["foreign_keys"]
+        if has_choice and not db.is_recording:
+            # In this mode, released programs may rely on a cascade. So what works with keys on keeps its result.
+            earlier = len(context._enqueued() or ())
             try:
-                self._migrate(context, step, digest, keys_off=False)
+                return self._migrate(context, *step, keys_on=True)
             except Exception as error:
-                if isinstance(error, StorageError | BatchLost) or shortage_behind(error):
+                if not _is_about_sql(error):
                     raise
-                raise violation from None
+            del (context._enqueued() or [])[earlier:]
+        return self._migrate(context, *step)
 
-    def _migrate(self, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_off: bool) -> None:
+    def _migrate(self, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_on: bool = False) -> None:
         try:
-            self._take_step(self._database.writer, context, step, fingerprint, keys_off=keys_off)
+            self._take_step(self._database.writer, context, step, fingerprint, keys_on=keys_on)
         except StateDamaged as error:
             raise self._unless_damaged() from error
 
@@ -278,7 +278,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     def _replay_migration(self, context: ApplyContext, data: bytes) -> None:
         db, script = self._database.writer, decode_script(data)
-        self._migrate(context, lambda *_: replay(db, script), script.fingerprint, keys_off=script.has_keys_off)
+        self._migrate(context, lambda *_: replay(db, script), script.fingerprint)
 
     def _unless_damaged(self) -> BatchLost:
         """Raise :class:`StateDamaged` if a check confirms what SQLite has said. Otherwise only the entry has failed."""
@@ -291,13 +291,13 @@ class SqliteMachine(DiskStateMachine[C, R]):
     def _step(self, version: int) -> tuple[_Step, bytes]:
         return self._steps[version - 1], self._fingerprint(version)
 
-    def _take_step(self, db: Writer, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_off: bool) -> None:
+    def _take_step(self, db: Writer, context: ApplyContext, step: _Step, fingerprint: bytes, *, keys_on: bool) -> None:
         function: Callable[..., object] = db.executescript if isinstance(step, str) else step
         arguments = (step,) if isinstance(step, str) else (db, context)
-        if keys_off:
-            db.migrate(context, function, arguments, before=self._database.view)
-        else:
+        if keys_on:
             db.lend(context, function, arguments)
+        else:
+            db.migrate(context, function, arguments, before=self._database.view)
         with storage_errors("writing", self._path):
             db.own(_ADD_VERSION, (context.version, fingerprint))
 
@@ -444,6 +444,12 @@ def _commit(db: Writer, index: int, bookmark: bytes, delete_below: int) -> None:
         db.own(_DELETE_BOOKMARKS, (delete_below,))
     db.own(_ADD_BOOKMARK, (index, bookmark))
     db.own("COMMIT")
+
+
+def _is_about_sql(error: Exception) -> bool:
+    """Whether SQLite has refused a statement, and will on every node. An ORM wraps that error in its own."""
+    is_local = isinstance(error, StorageError | BatchLost) or shortage_behind(error)
+    return not is_local and any(isinstance(each, sqlite3.Error) for each in (error, error.__cause__))
 
 
 def _as_step(migration: _Step | Mapping[str, object]) -> _Step:

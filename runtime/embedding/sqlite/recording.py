@@ -35,8 +35,6 @@ class Script(msgspec.Struct, array_like=True, gc=False):
     """The hash of the rows (``written.py``). None if a replay would count them in another way."""
     fingerprint: bytes = b""
     """That of a migration's SQL."""
-    has_keys_off: bool = False
-    """Whether it is a migration that has run with foreign keys off."""
 
 
 class NotReplayed(Exception):
@@ -66,7 +64,7 @@ class Recording:
             for at, (sql, values, fails) in enumerate(self._statements)
         ]
         written = self._db.row_sum % MODULUS if self._has_hash and self._db.compares else None
-        script = Script(statements, written, self._fingerprint, self._db.has_migrated)
+        script = Script(statements, written, self._fingerprint)
         self._statements.clear()
         self._bytes, self._has_hash = 0, True
         return _encode(script)

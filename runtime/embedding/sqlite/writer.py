@@ -84,7 +84,7 @@ class Writer(Connection):
         self.pragmas = pragmas.DEFAULTS
         self.is_migrating = False
         """Whether this loan is a migration that runs with foreign keys off."""
-        self.has_migrated = False
+        self._has_migrated = False
         """Whether the latest transaction was begun for one."""
         self._touched: set[str] = set()
         """The tables that it may have written, dropped or renamed."""
@@ -149,11 +149,11 @@ class Writer(Connection):
         """
         if self.in_transaction:
             self._control("COMMIT")
-        if self.has_migrated or self.is_migrating:
+        if self._has_migrated or self.is_migrating:
             self._configure()
         if self.is_migrating:
             self._control("PRAGMA foreign_keys = OFF")
-        self.has_migrated = self.is_migrating
+        self._has_migrated = self.is_migrating
         self._control("BEGIN IMMEDIATE")
 
     @property
@@ -174,7 +174,7 @@ class Writer(Connection):
         if (rules := context.__dict__.get("rules", RULES_VERSION)) != self._rules:
             functions.follow_rules(has_now=rules >= 2)
             self._rules, self._checked = rules, {}
-        if not self.in_transaction or self.has_migrated is not self.is_migrating:
+        if not self.in_transaction or self._has_migrated is not self.is_migrating:
             self._begin_anew()
         self._lacks_rowid = self._control("SAVEPOINT command").lastrowid == NO_ROWID and rules >= 2
         functions.time_ns, functions.used_time = context.time_ns, False

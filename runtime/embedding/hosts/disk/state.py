@@ -16,9 +16,10 @@ from .....outbox.state.codec import Enqueued
 from .....raft.core.entry import Entry
 from .....raft.node.apply.plain_log import PlainLog
 from .....storage.shortage import Doubts, patiently
-from ...applying.applier import WITHOUT_RESULT, Executed, ProposalApplier, has_effect, short_text
+from ...applying.applier import WITHOUT_RESULT, Executed, ProposalApplier, has_effect
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
+from ...applying.error_text import short_text
 from ...applying.marks import NOT_EXECUTED, Marks, mark_of, mark_of_scan, without_result
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
 from ...applying.trials import Trial, Tried, run_trial

@@ -11,8 +11,9 @@ from typing import Any, TypeVar
 from .....base.errors import SnapshotFailed
 from .....raft.core.entry import Entry
 from .....raft.node.apply.machines import PreparingMachine
-from ...applying.applier import ProposalApplier, own_bytes, short_text
+from ...applying.applier import ProposalApplier, own_bytes
 from ...applying.dedupe import Ids
+from ...applying.error_text import short_text
 from ...applying.snapshot_head import Head, read_head, write_head
 from .preparing import prepare_state
 

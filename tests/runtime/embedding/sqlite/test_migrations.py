@@ -1,8 +1,9 @@
-"""A migration runs alone with foreign keys off, and is refused only for the violations that it adds."""
+"""A migration runs alone, can have foreign keys off, and is then refused only for the violations that it adds."""
 
 from __future__ import annotations
 
 import sqlite3
+from contextlib import suppress
 
 import pytest
 
@@ -34,6 +35,18 @@ def rebuild_customers(condition):
         DROP TABLE customers; ALTER TABLE new RENAME TO customers;"""
 
 
+def migrate_on_leader(machine):
+    context = ApplyContext(1, 1, CONTEXT.time_ns, 2)
+    with machine._recording(1 << 20, migration=2) as take:
+        machine.migrate(context)
+        script = take()
+    machine._replay_migration(context, script)
+    batch(machine)
+
+
+either_mode = pytest.mark.parametrize("migrate", [migrate, migrate_on_leader], ids=["all", "leader"])
+
+
 def check_that_keys_are_on(machine):
     assert batch(machine, "CREATE TABLE p (k PRIMARY KEY)", "CREATE TABLE c (k REFERENCES p)")
     with pytest.raises(ProposalRejected, match="FOREIGN KEY"):
@@ -51,11 +64,12 @@ def check_that_keys_are_on(machine):
         "ALTER TABLE orders RENAME TO sales; ALTER TABLE customers RENAME TO buyers",
         "ALTER TABLE orders RENAME customer TO buyer",
         "UPDATE orders SET customer = customer, name = name || '!', up = NULL",
-        "DELETE FROM customers; INSERT INTO customers VALUES (1), (2)",
+        f"{KEYS_OFF}; DELETE FROM customers; INSERT INTO customers VALUES (1), (2)",
     ],
     ids=range(8),
 )
-def test_old_orphan_stays(tmp_path, migration, options):
+@either_mode
+def test_old_orphan_stays(tmp_path, migration, options, migrate):
     with opened(tmp_path / "a.db", SHOP.format(options), migrations=[migration]) as machine:
         smuggle(machine, OLD)
         migrate(machine)
@@ -84,7 +98,8 @@ def test_old_orphan_stays(tmp_path, migration, options):
     ],
     ids=range(10),
 )
-def test_new_violation_is_named_and_undone(tmp_path, migration, message):
+@either_mode
+def test_new_violation_is_named_and_undone(tmp_path, migration, message, migrate):
     with opened(tmp_path / "a.db", SHOP.format(""), migrations=[migration]) as machine:
         smuggle(machine, OLD)
         with pytest.raises(sqlite3.IntegrityError) as raised:
@@ -105,13 +120,22 @@ def test_statement_that_a_proposal_has_compiled_is_noticed(tmp_path):
 
 
 @pytest.mark.parametrize("rules", [2, 3])
-@pytest.mark.parametrize(
-    "more", ["", "; INSERT INTO orders VALUES ('b', 1, NULL); DELETE FROM orders WHERE name = 'b'"]
-)
-def test_migration_that_relies_on_a_cascade_works_as_in_earlier_releases(tmp_path, rules, more):
+@pytest.mark.parametrize("more", ["", "; INSERT INTO customers VALUES (2)"], ids=["deleted", "id used again"])
+def test_default_mode_cascades_as_in_earlier_releases(tmp_path, rules, more):
     with opened(tmp_path / "a.db", SHOP.format(""), migrations=[CASCADING + more]) as machine:
         migrate(machine, rules=rules)
         assert column(machine, "SELECT name FROM orders") == ["a"]
+
+
+def test_nothing_cascades_on_the_leader(tmp_path):
+    with opened(tmp_path / "a.db", SHOP.format(""), migrations=["REPLACE INTO customers VALUES (2)"]) as machine:
+        migrate_on_leader(machine)
+        assert column(machine, "SELECT name FROM orders") == ["a", "b"]
+    with (
+        opened(tmp_path / "b.db", SHOP.format(""), migrations=[CASCADING]) as machine,
+        pytest.raises(sqlite3.IntegrityError, match="customer = 2"),
+    ):
+        migrate_on_leader(machine)
 
 
 def test_schema_has_its_keys_on_as_in_earlier_releases(tmp_path):
@@ -212,8 +236,8 @@ class Watched(SqliteMachine):
     batches: list[str]
 
     def _take_step(self, db, context, *more, **named):
-        self.batches[-1] += "M" * (context.version > 1)
         super()._take_step(db, context, *more, **named)
+        self.batches[-1] += "M" * (context.version > 1)
 
     def apply(self, context, command: str) -> None:
         self.batches[-1] += "p"
@@ -279,7 +303,7 @@ async def test_cluster_names_the_violation_and_goes_on(apply_on):
 @pytest.mark.slow
 @pytest.mark.parametrize("apply_on", ["all", "leader"])
 @simulated
-async def test_only_the_second_run_of_a_migration_counts_if_it_needs_a_cascade(apply_on):
+async def test_only_the_run_with_keys_off_counts_if_a_migration_needs_that(apply_on):
     outbox, sent, release = Outbox(), [], []
     outbox.handlers("mail", guarantee="keyed")
 
@@ -290,6 +314,7 @@ async def test_only_the_second_run_of_a_migration_counts_if_it_needs_a_cascade(a
     def migration(db, context):
         db.executescript(f"INSERT INTO notes VALUES ('once'); {CASCADING}")
         mail.enqueue(context, len(db.execute("SELECT * FROM orders").fetchall()))
+        db.executescript("UPDATE customers SET id = 7 WHERE id = 1; INSERT INTO customers VALUES (1), (2)")
 
     async with Cluster(3, outbox=outbox, machine=lambda path: shop(path, release, apply_on)) as cluster:
         await cluster.nodes["n1"].propose(ADD_CUSTOMER)
@@ -297,14 +322,19 @@ async def test_only_the_second_run_of_a_migration_counts_if_it_needs_a_cascade(a
         await cluster.restart(*cluster.names)
         await pass_time(5)
         for node in cluster.nodes.values():
-            assert await rows(node, "SELECT name, text FROM orders, notes") == [("a", "once")]
-    assert sent == [1]
+            assert await rows(node, "SELECT name, text FROM orders, notes") == [("a", "once"), ("b", "once")]
+    assert sent == [2]
 
 
 @pytest.mark.slow
 @simulated
 async def test_migration_keeps_the_result_of_the_rules_that_its_entry_had(monkeypatch):
-    paths, migrations = [], [f"{CASCADING}; INSERT INTO customers VALUES (2)"]
+    def migration(db, context):
+        with suppress(sqlite3.NotSupportedError):
+            db.execute("CREATE TABLE later (k REFERENCES customers DEFERRABLE INITIALLY DEFERRED)")
+        db.execute(CASCADING)
+
+    paths, migrations = [], [migration]
     monkeypatch.setattr(program, "RULES_VERSION", 2)
     async with Cluster(1, machine=lambda path: paths.append(path) or shop(path, migrations)) as cluster:
         await cluster.nodes["n1"].propose(ADD_CUSTOMER)
@@ -314,3 +344,4 @@ async def test_migration_keeps_the_result_of_the_rules_that_its_entry_had(monkey
             file.unlink()
         await cluster.start("n1")
         assert await rows(cluster.nodes["n1"], "SELECT name FROM orders") == [("a",)]
+        assert await rows(cluster.nodes["n1"], "SELECT 1 FROM sqlite_master WHERE name = 'later'") == []
