@@ -442,6 +442,7 @@ LIMITS = {
             "Wait of a rewritten file for queries",
             "It is discarded",
         ),
+        ("runtime.embedding.sqlite.writer:VARIABLES_MAX", "Parameters of a proposal's SQL statement", "It is rejected"),
         ("runtime.embedding.sqlite.rewriting:SPARE_BYTES", "Room that a rewrite leaves free", "The old file stays"),
         (
             "runtime.embedding.verdicts.stalling:REWRITE_LAG_NS",

@@ -49,7 +49,7 @@ _DELETE_BOOKMARKS = "DELETE FROM _fencepost_bookmarks WHERE log_index < ? -- int
 _ADD_VERSION = "INSERT INTO _fencepost_versions VALUES (?, ?) -- internal"
 _VERSIONS = "SELECT version, fingerprint FROM _fencepost_versions WHERE version > 0 ORDER BY version -- internal"
 REWORDED_VERSION = -1
-"""Imports of release 0.7.0 wrote the schema without its deferred keys, and a program may still pass that text. An
+"""Imports of release 0.7.0 wrote the schema without deferred keys and rows, and a program may still pass that text. An
 import stores that text's fingerprint under this number."""
 _REWORDED = f"SELECT fingerprint FROM _fencepost_versions WHERE version = {REWORDED_VERSION} -- internal"
 

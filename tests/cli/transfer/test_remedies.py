@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -34,6 +36,8 @@ async def test_deferred_keys_of_a_django_database_stay_with_either_schema(tmp_pa
     subprocess.run([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"], check=True)
     before, schema = file.read_bytes(), tmp_path / "schema.sql"
     text = dry_run(file)["schema"].replace("DEFERRABLE INITIALLY DEFERRED", words)
+    if words == "DEFERRABLE":
+        text = text.partition("INSERT INTO django_migrations")[0]
     schema.write_text(text)
     found(file, tmp_path / "n1", "--schema", schema)
     assert (file.read_bytes(), schema.read_text()) == (before, text)
@@ -47,6 +51,17 @@ async def test_deferred_keys_of_a_django_database_stay_with_either_schema(tmp_pa
         assert await rows(cluster.nodes["n1"], "SELECT user_id, group_id FROM auth_user_groups") == [(1, 1)]
     cli("machine", "export", tmp_path / "out.db", "--backup", tmp_path / "saved")
     assert contents(tmp_path / "out.db")["schema"] == contents(file)["schema"]
+
+
+def test_schema_says_which_migrations_it_contains(tmp_path):
+    subprocess.run([sys.executable, "-c", DJANGO, file := tmp_path / "a.db"], check=True)
+    database(file, "CREATE TABLE alembic_version (version_num); INSERT INTO alembic_version VALUES ('it''s')")
+    database(new := tmp_path / "new.db", dry_run(file)["schema"])
+    history = "SELECT app, name, version_num FROM django_migrations, alembic_version ORDER BY 1, 2"
+    with closing(sqlite3.connect(file)) as original, closing(sqlite3.connect(new)) as made:
+        assert ("auth", "0001_initial", "it's") in (found_there := made.execute(history).fetchall())
+        assert found_there == original.execute(history).fetchall()
+        assert made.execute("SELECT * FROM auth_user").fetchall() == []
 
 
 @pytest.mark.parametrize("read", [lambda path: path.read_text(), lambda path: path.read_bytes().decode()])

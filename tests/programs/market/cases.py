@@ -39,6 +39,10 @@ from fencepost.testing import Cluster, check_state_machine, simulate
 FIRST = django_migration("admin.0001_initial", "auth.0012_alter_user_first_name_max_length", "shop.0001_initial")
 SECOND = django_migration("shop.0002_codes")
 BYTES_MAX = 1 << 22
+EXTRA = """from django.db import migrations
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0002_codes")]
+"""
 
 
 @with_django
@@ -387,6 +391,29 @@ def test_names_stay_valid_when_migrations_are_squashed(tmp_path_factory, request
     with closing(Pair(tmp_path_factory.mktemp("new"), [django_migration("shop.0002_codes")])) as new:
         new.migrate(2)
         assert new.read(Coupon.objects.count) == 0
+
+
+def test_name_of_a_deleted_migration_moves_to_removed(tmp_path, request):
+    extra = request.config.rootpath / "shop/migrations/0003_extra.py"
+    extra.write_text(EXTRA)
+    importlib.invalidate_caches()
+    try:
+        with closing(Pair(tmp_path, [FIRST, django_migration("shop.0003_extra")])) as pair:
+            pair.migrate(2)
+            pair.migrate(3)
+    finally:
+        extra.unlink()
+    with pytest.raises(ConfigurationError, match=r"no migration shop\.0003_extra") as raised:
+        django_migration("shop.0003_extra")
+    assert "removed=[" in raised.value.next_step
+    steps = [FIRST, django_migration(removed=["shop.0003_extra"])]
+    with closing(Pair(tmp_path, steps)) as reopened:
+        assert reopened.read(Coupon.objects.count) == 0
+    (tmp_path / "new").mkdir()
+    with closing(Pair(tmp_path / "new", steps)) as new:
+        new.migrate(2)
+        new.migrate(3)
+        assert new.read(User.objects.count) == 0
 
 
 @dataclass

@@ -73,6 +73,9 @@ class _Cursor:
     def fetchone(self) -> Any:
         return next(self._rows, None)
 
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.fetchone, None)
+
     def fetchmany(self, size: int = 1) -> list[Any]:
         return list(islice(self._rows, size))
 

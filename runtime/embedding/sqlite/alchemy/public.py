@@ -59,7 +59,7 @@ def schema_sql(metadata: MetaData) -> str:
 
 
 def alembic_upgrade(
-    scripts: str | os.PathLike[str] | Config, revision: str, **options: Any
+    scripts: str | os.PathLike[str] | Config, revision: str, *, removed: bool = False, **options: Any
 ) -> Callable[[sqlite3.Connection, ApplyContext], None]:
     """A migration that upgrades to an Alembic revision, for a :class:`SqliteMachine` with ``apply_on="leader"``.
 
@@ -67,13 +67,14 @@ def alembic_upgrade(
     not run, so pass as ``options`` what it gives to ``context.configure``, such as ``version_table``.
 
     If the database has tables but no recorded revision, as in a test, it counts as being just before this one. So give
-    each revision a migration of its own. Raises :class:`ConfigurationError`.
+    each revision a migration of its own. If you delete a revision that has run, keep its migration with
+    ``removed=True``, which then does nothing. Raises :class:`ConfigurationError`.
     """
     if find_spec("alembic") is None:
         raise ConfigurationError("Alembic is not installed", next_step="pip install alembic")
-    from .revisions import Upgrade
+    from .revisions import Removed, Upgrade
 
-    return Upgrade(scripts, revision, options)
+    return Removed(revision) if removed else Upgrade(scripts, revision, options)
 
 
 def _require_sqlalchemy() -> None:

@@ -31,6 +31,14 @@ _LOCKS: dict[str, threading.Lock] = {}
 _BEGINS = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 
 
+class Removed:
+    def __init__(self, revision: str) -> None:
+        self._fingerprint = _fingerprint_of(revision)
+
+    def __call__(self, db: Any, context: ApplyContext) -> None:
+        """It only keeps the revision's place among the migrations."""
+
+
 class Upgrade:
     def __init__(self, scripts: str | os.PathLike[str] | Config, revision: str, options: dict[str, Any]) -> None:
         self._revision, self._options = revision, options
@@ -42,22 +50,23 @@ class Upgrade:
             remedy = "pass the folder that has env.py"
             raise ConfigurationError(f"the revisions cannot be loaded: {error}", next_step=remedy) from error
         if found is None:
-            remedy = "pass the whole id, because a migration must always mean the same"
+            remedy = "pass its whole id; if the revision has run and was deleted, add removed=True"
             raise ConfigurationError(f"{self._scripts.dir} has no revision with the id {revision!r}", next_step=remedy)
         self._parents = (*to_tuple(found.down_revision, ()), *to_tuple(found.dependencies, ()))
-        self._fingerprint = fingerprint(f"ALEMBIC '{revision}'")
+        self._fingerprint = _fingerprint_of(revision)
 
     def __call__(self, db: Any, context: ApplyContext) -> None:
         if not (isinstance(db, Writer) and db.is_recording):
             why = "Alembic takes constraints from sets, so each node could create another table"
             raise refused('an Alembic revision without apply_on="leader"', why)
         engine = sqlalchemy.create_engine(_URL, creator=partial(_Driver, db), poolclass=NullPool)
+        engine.url = engine.url.set(drivername="sqlite")  # A revision may choose its branch by this name.
         environment = EnvironmentContext(self._config, self._scripts, fn=self._steps, destination_rev=self._revision)
         with _LOCKS.setdefault("op", threading.Lock()), environment, engine.connect() as connection:
             has_tables = bool(sqlalchemy.inspect(engine).get_table_names())
             environment.configure(connection, **self._options)
             migration = environment.get_context()
-            # The tests of a program begin with its schema and no rows, so there the table of versions is empty.
+            # A schema that an import has not written, such as that of the models, leaves the table of versions empty.
             if has_tables and self._parents and not migration.get_current_heads():
                 migration.stamp(self._scripts, self._parents)  # type: ignore[arg-type]  # It takes several too.
             with environment.begin_transaction():
@@ -67,6 +76,10 @@ class Upgrade:
     def _steps(self, heads: tuple[str, ...], migration: MigrationContext) -> list[RevisionStep]:
         missing = list(self._scripts.iterate_revisions(self._revision, heads, implicit_base=True))
         return [MigrationStep.upgrade_from_script(self._scripts.revision_map, each) for each in reversed(missing)]
+
+
+def _fingerprint_of(revision: str) -> bytes:
+    return fingerprint(f"ALEMBIC '{revision}'")
 
 
 def _config_of(folder: str | os.PathLike[str]) -> Config:
@@ -86,6 +99,16 @@ class _Driver(Driver):
         super().__init__(db)
         self.release()
         self.autocommits = False
+
+    def execute(self, sql: str, parameters: Any = ()) -> Any:
+        """A revision may use these shortcuts of ``sqlite3`` on ``op.get_bind().connection``."""
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, rows: Any) -> Any:
+        return self.cursor().executemany(sql, rows)
+
+    def executescript(self, script: str) -> Any:
+        return self.cursor().executescript(script)
 
     def begin(self) -> None:
         if not self._savepoints:

@@ -32,6 +32,13 @@ _BEFORE_TABLE = {"TABLE", "VIEW", "EXISTS", "INTO", "REFERENCES", "USING", "."}
 _ANY_VALUE = "2000-01-01"
 _OBJECTS = """SELECT type, name, sql, type = 'table' AND NOT rootpage FROM sqlite_master
     WHERE sql NOT NULL AND name NOT GLOB 'sqlite_*' ORDER BY type != 'table', type != 'index', type != 'view', rowid"""
+_HISTORIES = (
+    """SELECT printf('INSERT INTO alembic_version (version_num) VALUES (%Q)', version_num)
+        FROM alembic_version ORDER BY 1""",
+    """SELECT printf('INSERT INTO django_migrations (app, name, applied) VALUES (%Q, %Q, %Q)', app, name,
+        '1970-01-01 00:00:00') FROM django_migrations ORDER BY 1""",
+)
+"""These rows belong to the schema. Without them, Alembic and Django would create a new database's tables again."""
 
 
 class Finding(NamedTuple):
@@ -46,7 +53,7 @@ class Survey:
     """The SQL that makes an empty database of the same kind."""
     findings: list[Finding] = field(default_factory=list)
     reworded: str = ""
-    """The schema as release 0.7.0 wrote it, which took out the words that defer a key."""
+    """The schema as release 0.7.0 wrote it, without the words that defer a key, and without any rows."""
 
 
 class _Object(NamedTuple):
@@ -80,7 +87,13 @@ def survey(db: PlainDatabase, on_connect: OnConnect | None, pragmas: Pragmas) ->
     if db.value("SELECT count(*) FROM sqlite_master WHERE name GLOB 'sqlite_stat*'"):
         findings.append(Finding("note", "statistics", "those of ANALYZE are left out, so query plans may change"))
     reworded = _script([_immediate(each.sql) if each.kind == "table" else each.sql for each in objects])
-    return Survey(_script([each.sql for each in objects]), list(dict.fromkeys(findings)), reworded)
+    return Survey(_script([*(each.sql for each in objects), *_history(db)]), list(dict.fromkeys(findings)), reworded)
+
+
+def _history(db: PlainDatabase) -> Iterator[str]:
+    for query in _HISTORIES:
+        with suppress(sqlite3.OperationalError):  # The database has no such table.
+            yield from [statement for (statement,) in db.execute(query)]
 
 
 def _script(statements: list[str]) -> str:

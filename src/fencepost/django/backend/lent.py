@@ -1,7 +1,7 @@
 """Django's connection for one proposal or query. Its transactions are savepoints within the loan."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from django.db.backends.sqlite3 import base, introspection
@@ -28,9 +28,6 @@ class Cursor(_Cursor):
     def _renew(self) -> None:
         self.close()  # A rollback may have done so already, but Django's cursors outlast one.
         self._rows = self._cursor = self._driver.db.cursor()
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self.fetchone, None)
 
 
 def _marked(sql: str, parameters: Any) -> Any:

@@ -28,7 +28,8 @@ def run(db: object, function: Callable[[Any], R]) -> R:
     if not hasattr(db, "has_django_functions"):
         raise ConfigurationError("Django's SQL functions are missing", next_step="pass on_connect=add_django_functions")
     if isinstance(db, Writer) and not db.is_recording:
-        raise refused("Django's ORM on every node", 'the replicas would differ; pass apply_on="leader"')
+        remedy = 'pass apply_on="leader"; if you have, the finding switch-waits says what the cluster lacks'
+        raise refused("Django's ORM on every node", f"the replicas would differ; {remedy}")
     if apps.is_installed("django.contrib.contenttypes"):  # It may hold a row that was rolled back.
         apps.get_model("contenttypes", "ContentType").objects.clear_cache()
     driver, outside = Driver(db), connections[aliases[0]]

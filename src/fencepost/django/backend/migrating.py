@@ -14,7 +14,7 @@ from ...base.errors import ConfigurationError
 from ...runtime.embedding.sqlite.statements import fingerprint
 
 
-def migration(names: Sequence[str]) -> Callable[[Any, object], None]:
+def migration(names: Sequence[str], removed: Sequence[str]) -> Callable[[Any, object], None]:
     def migrate(connection: Any, context: object) -> None:
         for app in apps.get_app_configs():
             if module_has_submodule(app.module, "management"):  # It may connect receivers.
@@ -29,8 +29,9 @@ def migration(names: Sequence[str]) -> Callable[[Any, object], None]:
         state.clear_delayed_apps_cache()
         emit_post_migrate_signal(0, False, connection.alias, apps=state.apps, plan=plan)
 
-    _keys(MigrationLoader(None), names)
-    vars(migrate)["_fingerprint"] = fingerprint(repr(sorted(names)))
+    if names or not removed:
+        _keys(MigrationLoader(None), names or ["without a name"])
+    vars(migrate)["_fingerprint"] = fingerprint(repr(sorted([*names, *removed])))
     return migrate
 
 
@@ -40,7 +41,8 @@ def _keys(loader: Any, names: Sequence[str]) -> list[tuple[str, str]]:
     known |= {new: each.replaces[-1] for new, each in loader.replacements.items()}
     known |= {key: key for key in loader.graph.nodes}
     by_name = {".".join(name): key for name, key in known.items()}
-    if unknown := [name for name in names if name not in by_name] if names else ["without a name"]:
+    if unknown := [name for name in names if name not in by_name]:
         latest = [".".join(key) for key in loader.graph.leaf_nodes()]
-        raise ConfigurationError(f"Django has no migration {unknown[0]}", next_step=f"the latest ones are {latest}")
+        remedy = f"the latest ones are {latest}; if it has run and was deleted, move its name to removed=[...]"
+        raise ConfigurationError(f"Django has no migration {unknown[0]}", next_step=remedy)
     return [by_name[name] for name in names]

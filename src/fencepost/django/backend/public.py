@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import update_wrapper
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -36,15 +36,15 @@ def with_django(function: Callable[Concatenate[Any, P], R]) -> Callable[Concaten
     return call
 
 
-def django_migration(*names: str) -> Callable[[sqlite3.Connection, ApplyContext], object]:
+def django_migration(*names: str, removed: Sequence[str] = ()) -> Callable[[sqlite3.Connection, ApplyContext], object]:
     """A migration of a :class:`SqliteMachine` that applies Django's migrations, named as in ``"shop.0002_note"``.
 
     It also applies those on which they depend, and skips those that the database has. It never goes backwards.
-    Raises :class:`ConfigurationError` for a name that the project lacks.
+    Raises :class:`ConfigurationError` for a name that the project lacks; move that to ``removed`` if it has run.
     """
     from .migrating import migration
 
-    return with_django(migration(names))
+    return with_django(migration(names, removed))
 
 
 def add_django_functions(db: sqlite3.Connection) -> None:

@@ -178,6 +178,15 @@ def test_revision_may_switch_foreign_keys_around_a_rebuild(write, migrated):
     assert migrated(alembic_upgrade(folder, "second"), "SELECT user FROM posts") == [[1]]
 
 
+def test_revision_may_use_the_shortcuts_of_sqlite3(write, migrated):
+    folder = write(
+        "db = op.get_bind().connection",
+        "db.executescript('CREATE TABLE copies (name)')",
+        "db.executemany('INSERT INTO copies VALUES (?)', [row for row in db.execute('SELECT name FROM users')])",
+    )
+    assert migrated(alembic_upgrade(folder, "second"), "SELECT name FROM copies") == [["ada"]]
+
+
 def test_exception_undoes_the_whole_revision_even_after_a_commit(write, tmp_path):
     folder = write(ADD_AGE, f"with op.get_context().autocommit_block(): {add_user('bob')}", "raise KeyError")
     with opened(tmp_path / "a.db", SCHEMA, migrations=[alembic_upgrade(folder, "second")]) as machine:
@@ -194,6 +203,18 @@ def test_revision_that_has_run_cannot_be_replaced_by_the_next(write, migrated, t
     edited = SqliteMachine(tmp_path / "a.db", schema=SCHEMA, apply=print, migrations=[alembic_upgrade(folder, "third")])
     with closing(edited), pytest.raises(ConfigurationError, match="migration to version 2"):
         edited.open()
+
+
+def test_revision_that_has_run_can_be_deleted(write, migrated, tmp_path):
+    folder = write("assert op.get_bind().engine.url.drivername == 'sqlite'")
+    migrated(alembic_upgrade(folder, "second"))
+    next(folder.rglob("second*.py")).unlink()
+    with pytest.raises(ConfigurationError) as raised:
+        alembic_upgrade(folder, "second")
+    assert "add removed=True" in raised.value.next_step
+    steps = [alembic_upgrade(folder, "second", removed=True)]
+    with opened(tmp_path / "a.db", SCHEMA, migrations=steps, apply_on="leader") as machine:
+        assert column(machine, REVISION) == ["second"]
 
 
 @pytest.mark.parametrize("revision", ["head", "heads", "base", "seco", "third", "+1", ""])
