@@ -13,6 +13,7 @@ from .majorities import Majorities, Voter
 from .program import FIRED, SET, SHAKY_CENTS
 from .rules import NOT_REPLAYED, Flaws, History, Payment, State
 
+ODD_MAY_STAND = "odd node lost in a tie"
 _DECLINED = re.compile(r"declined at position (\d+) with balance (-?\d+)")
 
 
@@ -29,11 +30,16 @@ class Promises(Majorities):
         """Those of them whose SQL function is odd."""
 
     def look(self, voters: Sequence[Voter], *, is_split: bool = False) -> None:
-        """If an odd node is needed for a majority, an entry is abandoned, and those that have replayed it give way."""
+        """If an odd node is needed for a majority, an entry is abandoned, and those that have replayed it give way.
+
+        But if that node was lost meanwhile, it may have answered with an absent one's vote. Its rows must then stand.
+        """
         others = [each for each in voters if each.name not in self.odd]
         able = [each for each in others if each.is_present and each.is_ready and not each.is_behind]
         if self.odd and 2 * len(able) <= len(voters):
             self.suspects.update(each.name for each in others)
+            if any(each.name in self.odd and not each.is_present for each in voters):
+                self._history.causes.add(ODD_MAY_STAND)
 
     def split(self, reason: str) -> None:
         if self.may_split:
@@ -61,6 +67,8 @@ def disorders(history: History, final: State) -> Iterator[str]:
     # Before the switch, the salt is a number or nothing, and a receipt has no stamp.
     salts = {row.id: rest[0] for row, rest in zip(final.journal, final.rest, strict=True)}
     stamps = {name: salt if isinstance(salt, str) else "" for name, salt in salts.items()}
+    if ODD_MAY_STAND in history.causes:  # An odd function adds its node's name to the stamp.
+        stamps = {name: stamp.partition(" on ")[0] for name, stamp in stamps.items()}
     for payment in history.payments:
         if problem := _problem_of(payment, stamps.get(payment.id), history, final):
             yield f"{problem}: {payment}; the journal has the stamp {stamps.get(payment.id)!r}"

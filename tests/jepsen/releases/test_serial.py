@@ -45,6 +45,15 @@ def test_disorder_is_found(history, final, problem):
     assert problem in sentence
 
 
+@pytest.mark.parametrize("absent", [(), ("n1",), ("n3",), ("n1", "n3")])
+def test_row_of_an_odd_node_may_stand_only_if_that_node_was_lost_in_a_tie(absent):
+    promises = Promises(history := history_of(), lambda: 0, may_split=False)
+    promises.odd = {"n1"}
+    promises.look([Voter(name, is_present=name not in absent) for name in ("n1", "n2", "n3")])
+    problems = list(disorders(history, FINAL._replace(rest=[("stamp on n1",)])))
+    assert len(problems) == (0 if absent == ("n1", "n3") else 1)
+
+
 @pytest.mark.parametrize("may_split", [False, True])
 def test_split_and_its_remedy_are_allowed_only_before_the_switch(may_split):
     promises = Promises(history := History(), lambda: 0, may_split=may_split)
