@@ -6,6 +6,7 @@ Standalone, embedded and simulated nodes are all :class:`WiredNode` objects. The
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from importlib import metadata
 
 import msgspec
@@ -286,11 +287,12 @@ class WiredNode:
         if verdicts is not None:
             verdicts.start(older.cluster_entries if older else (), self.machine.take)
             self.service.append_proposals = verdicts.sequencer.propose
-        if verdicts and self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
+        if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
             calls = self._admits, self.levels.require, self.effects.delivered
-            target.deliveries = Deliveries(
-                loop, verdicts.sequencer.propose_internal, self.machine, self._writes.applier, *calls
+            append = (
+                verdicts.sequencer.propose_internal if verdicts else partial(loop.propose_internal, EntryKind.EMBEDDED)
             )
+            target.deliveries = Deliveries(loop, append, self.machine, self._writes.applier, *calls)
 
     def _own_facts(self) -> NodeFacts:
         facts = self._queries.own_facts()
