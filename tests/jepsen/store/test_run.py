@@ -29,8 +29,10 @@ def test_stale_reads_are_rejected(tmp_path):
 @pytest.mark.endure
 @pytest.mark.parametrize("prelude", [DISK_FORGETS_IDS, DISK_NEVER_INSTALLS], ids=["ids", "installs"])
 def test_planted_fault_is_caught(tmp_path, prelude):
-    with pytest.raises(CheckFailed, match=r"and later with|ended by itself|no such table"):
+    with pytest.raises(CheckFailed, match=r"and later with|ended by itself|no such table|no node answered") as raised:
         run(tmp_path, seed=1, rounds=2, note=print, prelude=prelude)
+    if "no node answered" in str(raised.value):  # Nodes whose copies never help can leave too few for a verdict.
+        assert any("its last copy has not helped" in each.read_text() for each in tmp_path.glob("n?.log"))
 
 
 @pytest.mark.endure
