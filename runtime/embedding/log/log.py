@@ -49,7 +49,18 @@ class Log(SqliteMachine[Change, Any], LogClient[T]):
     def __init__(
         self,
         path: str | os.PathLike[str],
-        record_type: type[T] | Any = ...,
+        record_type: type[T],
+        *,
+        codec: Codec[T] | None = ...,
+        max_age: Duration | None = ...,
+        max_bytes: int | None = ...,
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        record_type: Any = ...,
         *,
         codec: Codec[T] | None = ...,
         max_age: Duration | None = ...,
