@@ -30,7 +30,7 @@ from .recording import Recording, decode_script, replay
 from .rewriting import rewrite, rewritten_at
 from .space import blanked
 from .statements import check_syntax, checked_verb, fingerprint, split
-from .writer import Writer
+from .writer import REJECTING, Writer
 from .written import MODULUS
 
 C = TypeVar("C")
@@ -229,7 +229,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
         db = self._database.writer
         try:
             return db.lend(context, self._annotated_apply, (db, context, command))
-        except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.NotSupportedError) as error:
+        except REJECTING as error:
             # The frames in its traceback refer to it. Many such cycles would make the garbage collector pause the loop.
             raise ProposalRejected(str(error)) from error.with_traceback(None)
         except StateDamaged as error:

@@ -258,10 +258,14 @@ def test_raw_sql_takes_the_placeholders_of_django_and_does_not_show_our_tables(p
 
 
 def test_keys_can_be_checked_before_the_end_of_the_proposal(pair):
+    @transaction.atomic
+    def add_orphan_and_check():
+        Coupon.objects.create(order_id=999)
+        connections["default"].check_constraints()
+
     def proposal():
-        with pytest.raises(IntegrityError, match="invalid foreign key"), transaction.atomic():  # noqa: PT012
-            Coupon.objects.create(order_id=999)
-            connections["default"].check_constraints()
+        with pytest.raises(IntegrityError, match="invalid foreign key"):
+            add_orphan_and_check()
         group("a")
 
     pair.apply(proposal)

@@ -127,6 +127,19 @@ def test_default_mode_cascades_as_in_earlier_releases(tmp_path, rules, more):
         assert column(machine, "SELECT name FROM orders") == ["a"]
 
 
+@pytest.mark.parametrize(("is_about_sql", "runs"), [(True, 2), (False, 1)])
+def test_default_mode_runs_it_again_only_after_an_error_of_sql_even_a_wrapped_one(tmp_path, is_about_sql, runs):
+    seen = []
+
+    def migration(db, context):
+        seen.append(context.version)
+        raise KeyError("wrapped") from (sqlite3.OperationalError() if is_about_sql else None)
+
+    with opened(tmp_path / "a.db", SHOP.format(""), migrations=[migration]) as machine, pytest.raises(KeyError):
+        migrate(machine)
+    assert len(seen) == runs
+
+
 def test_nothing_cascades_on_the_leader(tmp_path):
     with opened(tmp_path / "a.db", SHOP.format(""), migrations=["REPLACE INTO customers VALUES (2)"]) as machine:
         migrate_on_leader(machine)

@@ -165,7 +165,10 @@ def test_a_script_has_no_queries_and_each_text_once(tmp_path):
 )
 def test_a_replay_that_differs_changes_nothing(command, cause, tmp_path):
     tickets = iter(range(1, 9))
-    hook = lambda db: db.create_function("ticket", 0, lambda: next(tickets))  # noqa: E731
+
+    def hook(db):
+        db.create_function("ticket", 0, lambda: next(tickets))
+
     with opened(tmp_path / "db", SCHEMA, on_connect=hook) as machine:
         script, _ = record(machine, command)
         with pytest.raises(NotReplayed, match=cause):

@@ -234,8 +234,8 @@ async def test_a_migration_runs_once_and_a_failed_one_holds_the_version_back():
         await fleet.deploy(fleet.release(careless, migrations=[stamp_all, "DROP TABLE idle"]), *fleet.names)
         await fleet.reaches(3)
         await fleet.restart()
-        read = lambda db: db.execute("SELECT * FROM tokens").fetchall()  # noqa: E731
-        assert len({tuple(await node.read(read)) for node in fleet.nodes.values()}) == 1
+        reads = [node.read(lambda db: db.execute("SELECT * FROM tokens").fetchall()) for node in fleet.nodes.values()]
+        assert len({tuple(await each) for each in reads}) == 1
         assert (RUNS.count("migration"), await fleet.findings(), fleet.copies) == (1, {}, {})
 
 
