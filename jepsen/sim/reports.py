@@ -6,7 +6,7 @@ from ...outbox.state.state import FollowUp
 
 
 class Reports:
-    """A command that ends again after a restore gets a new follow-up, which may inherit the old one's ending."""
+    """Below feature level 8, a restore renames a follow-up, and the new one may inherit the old one's ending."""
 
     def __init__(self) -> None:
         self._by_id: dict[str, tuple[int, FollowUp]] = {}

@@ -48,6 +48,7 @@ from .health import HealthTracker
 from .in_doubt import PASSED
 from .ledger_check import LedgerCheck
 from .policy import OnDead, began_ns, judge
+from .repeated_reports import RepeatedReports
 from .restored_lanes import RestoredLanes
 from .shared_entries import SharedEntries
 
@@ -101,6 +102,7 @@ class Dispatcher:
             one_per_lane=capabilities(resource).one_per_lane,
         )
         self.restored: RestoredLanes | None = None
+        self._reports = RepeatedReports(context, resource, authority.token)
         self._cancelling: set[str] = set()
         """The ids of commands that are being cancelled.
 
@@ -299,6 +301,7 @@ class Dispatcher:
             self._executed(batch, doubts, None)
             return
         authority, resource, traced = self._authority, self._resource, has_opentelemetry()
+        later_endings = self._reports.later_endings(batch.commands)
 
         async def execute() -> list[AttemptOutcome]:
             # Another handler may have delayed this call, so check again that this node leads. Only the revocation flag
@@ -306,6 +309,8 @@ class Dispatcher:
             if authority.revoked:
                 return [_SKIPPED] * len(batch.attempts)
             try:
+                if later_endings and (dropped := await self._reports.overtaken(later_endings)):
+                    return [dropped.get(each.operation_id, _SKIPPED) for each in batch.attempts]
                 if traced:
                     return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)
                 answer = await resource.execute(authority.token, authority.holder, batch.attempts)
@@ -378,6 +383,8 @@ class Dispatcher:
         if error is not None:
             outcomes = [self._outcome_of(batch, error)] * len(batch.attempts)
         assert outcomes is not None
+        if any(each.status != _SUCCEEDED for each in outcomes):
+            outcomes = list(map(self._reports.judged, batch.commands, outcomes))
         batch.outcomes = outcomes
         succeeded, now = self._managed.measures.judged(outcomes), self._cluster_time_ns()
         if called:

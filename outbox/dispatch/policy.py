@@ -14,6 +14,7 @@ from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.backlog_limits import Limits
 from ..state.codec import OutcomeRow
 from ..state.command_state import CommandState
+from ..state.follow_ups import DROPPED
 from ..state.record import CommandRecord
 from ..state.revival import STORED_ANSWER
 from ..state.transitions import AttemptVerdict
@@ -21,6 +22,11 @@ from ..state.uncertainty import UNRECORDED, Doubt
 from .calls.batch import storable
 
 DEFAULT_ATTEMPTS = 10
+
+NEEDS_ANOTHER_ID = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
+OVERTAKEN = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
+"""Two outcomes that the leader itself gives a follow-up (see ``repeated_reports``). They are told apart by identity."""
+RENAMED = "it has a new id, because the resource still knows the follow-up of a forgotten command with the same id"
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +165,10 @@ def judge(
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
         return OutcomeRow(command.index, attempt, AttemptVerdict.SUCCEEDED, result, "", 0)
+    if outcome is NEEDS_ANOTHER_ID:
+        return OutcomeRow(command.index, attempt, AttemptVerdict.RENAMED, b"", RENAMED, 0)
+    if outcome is OVERTAKEN:
+        return OutcomeRow(command.index, attempt, AttemptVerdict.DROPPED, b"", DROPPED, 0)
     error = storable(error)
     verdict = AttemptVerdict.RETRY
     # A refusal proves that no earlier attempt was applied only if it comes from a fenced resource, or is the resource's

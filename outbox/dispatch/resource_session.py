@@ -16,7 +16,7 @@ from ..capabilities import Capabilities, Occupied, capabilities, open_resource
 from ..health.facts import DispatchFacts
 from ..resource import Fence, is_queryable
 from ..state.cancelling import is_being_cancelled
-from ..state.codec import Activation
+from ..state.codec import Activation, Outcome
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
 from ..status import Cause, Health
@@ -33,7 +33,6 @@ from .in_doubt import InDoubtResolver
 from .ledger_check import LedgerCheck
 from .limits import BacklogWatch
 from .policy import STEP_DOWNS_MAX, OnDead
-from .predecessors import Predecessors
 from .proposing import propose
 from .pruning import Pruner
 from .restored_lanes import RestoredLanes
@@ -349,7 +348,8 @@ class ResourceSession:
             self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)
         token, holder, resource = self._authority.token, self._authority.holder, self.resource
         variables = self._variables() if self._before else {}
-        predecessors = None if self.filled or self.filling else Predecessors(self._context.machine, resource, token)
+        look_up = None if self.filled or self.filling else self._context.gate.look_up_at_claim(resource, token)
+        outcomes: list[Outcome] = []
 
         async def claim() -> Fence | None:
             await self._context.permits.admit(self.name, resource)
@@ -365,11 +365,11 @@ class ResourceSession:
                 if self._overtaken and fence and fence.token.incarnation > token.incarnation:
                     raise FenceError(self._overtaken.message, next_step=self._overtaken.remedy)
                 previous = checked_fence(self.name, await resource.claim(token, holder))
-            if predecessors:
-                await predecessors.look_up()
+            if look_up:
+                outcomes.extend(await look_up())
             return previous
 
-        self._context.runtime.run(claim, partial(self._claimed, predecessors))
+        self._context.runtime.run(claim, partial(self._claimed, outcomes))
 
     def _variables(self) -> dict[str, str]:
         """The environment variables for the ``before_activation`` hook.
@@ -384,7 +384,7 @@ class ResourceSession:
             "FENCEPOST_PREVIOUS_LEADER": "" if previous == node else previous,
         }
 
-    def _claimed(self, predecessors: Predecessors | None, previous: Fence | None, error: BaseException | None) -> None:
+    def _claimed(self, outcomes: list[Outcome], previous: Fence | None, error: BaseException | None) -> None:
         self.claiming, self.claim_refused = False, isinstance(error, FenceError)
         if self._authority.revoked or self.blocked:
             return
@@ -410,7 +410,6 @@ class ResourceSession:
         _LOG.info("fence_claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
         self._on_claimed()
         entry = Activation(self.name, self._authority.token, self._authority.holder, self.resource.guarantee.value)
-        outcomes = predecessors.outcomes() if predecessors else ()
         propose(self._context.node_loop, *outcomes, entry, applied=partial(self._on_activation_applied, self))
 
     async def _read_fence(self) -> Fence | None:

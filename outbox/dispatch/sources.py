@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ...base.token import FencingToken
 from ..resource import Fence, Resource
-from ..state.codec import TIME_NS_MAX
+from ..state.codec import TIME_NS_MAX, Outcome
 from ..state.record import CommandRecord
 from ..status import Cause
 from .authority import Authority
 
 MOMENTARY = Cause("", "")
 """Closes the gate only until a comparison has ended, and is not reported."""
-REPLACES = "not executed yet: before the restore it was "
-"""Starts the error of a restored follow-up, and is followed by its earlier ids. ``predecessors`` looks them up."""
 
 
 class SourceGate:
@@ -27,6 +25,8 @@ class SourceGate:
     """A source that has kept such commands waiting for longer than they wait by default."""
     checks_ledgers = False
     """Whether a success that is missing in a ledger proves that its effect is lost."""
+    keeps_endings = False
+    """Whether a source stores how commands end, so that a restored log learns of that."""
     withholds = False
     """Whether :meth:`why_withheld` may give a reason for any command. :meth:`why_closed` updates both flags."""
 
@@ -53,6 +53,12 @@ class SourceGate:
     def unkept_from_ns(self) -> int:
         """Follow-ups from this time on wait, because a source is about to store the endings that name their ids."""
         return TIME_NS_MAX
+
+    def look_up_at_claim(
+        self, resource: Resource, token: FencingToken
+    ) -> Callable[[], Awaitable[list[Outcome]]] | None:
+        """What to ask the resource after the first claim of a term. The outcomes are recorded before the activation."""
+        return None
 
     def prunable(self, below: int) -> int:
         """The log index below which ledgers may be pruned, if the log has forgotten the commands below ``below``."""

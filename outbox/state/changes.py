@@ -6,8 +6,7 @@ from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
 from .codec import DISCARD, DISPATCH, entry_type_of
-from .lifecycle import SubmitResult
-from .record import AT_REST, CommandRecord
+from .record import AT_REST, CommandRecord, SubmitResult
 from .replacement import Replaced
 
 

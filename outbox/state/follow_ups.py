@@ -24,13 +24,15 @@ from .bookkeeping import HISTORY_ROWS_MAX, drop_loss, put_loss
 from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, Enqueued, digest_fields
 from .command_state import CommandState
 from .enqueued import record_of
-from .lifecycle import SubmitResult
+from .follow_up_ids import follow_up_id_of, is_stable_id, new_follow_up_id, positional_id
 from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, OnEndInLane, by_effect, is_follow_up_id
-from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, attach_metadata
+from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, SubmitResult, attach_metadata
 from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
+DROPPED = "not executed: the resource may have had a later ending of its command before the restore"
+"""The error of a follow-up that was dropped, and so gets no follow-up of its own. It cannot be reworded."""
 _LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 """The states after which a command has no further follow-up, unless its lost effect is redone."""
 _UNDELIVERED = (CommandState.DEAD, CommandState.FAILED, CommandState.CANCELLED)
@@ -67,10 +69,12 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
         on_end = state.on_end.get((command.resource, command.effect))
         if on_end is None or command.state not in on_end.states:
             continue
+        if DROPPED in command.error and is_stable_id(command.operation_id):
+            continue
         if command.rows[-2].state == command.state:
             # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.
             continue
-        follow_up_id, lane = follow_up_id_of(state, command, command.rows[-1]), _lane_of(command)
+        follow_up_id, lane = new_follow_up_id(state, command, on_end.resource), _lane_of(command)
         previous = (
             _link_to_earlier_ending(state, command, follow_up_id)
             if lane and state.level >= LINKED_FOLLOW_UPS_LEVEL
@@ -108,7 +112,7 @@ def _is_abandoned(state: OutboxState, command: CommandRecord) -> bool:
 
 
 def _report(
-    command: CommandRecord, follow_up_id: str = "", resource: str = "", effect: str = "", lane: str = "", term: int = 0
+    command: CommandRecord, follow_up_id: str, resource: str, effect: str, lane: str, term: int = 0
 ) -> FollowUp:
     """The follow-up for the command's latest ending."""
     return FollowUp(
@@ -126,6 +130,7 @@ def _report(
         error=command.error,
         request=command.payload,
         metadata=dict(sorted(command.metadata.items())),
+        command_submitted_ns=command.submitted_ns if is_stable_id(follow_up_id) else 0,
     )
 
 
@@ -227,7 +232,7 @@ def _command_of(state: OutboxState, follow_up: FollowUp, enqueue: Enqueue, index
     command = CommandRecord(
         follow_up.id,
         *fields,
-        digest_fields(*fields),
+        _digest_of(follow_up, fields[-1]),
         index,
         follow_up.term,
         follow_up.time_ns,
@@ -264,15 +269,24 @@ def origin_of(command: CommandRecord) -> str | None:
         return None  # This is not a follow-up. Earlier versions let clients submit ids of the same form.
 
 
-def follow_up_id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
-    """The id of the follow-up that reports the history row ``ending``.
-
-    The hash includes the incarnation, because log indexes repeat after a restore. It includes the time, so that the id
-    is hard to predict.
-    """
-    incarnation = next((number for since, number in reversed(state.incarnations) if since < ending.index), 0)
-    text = f"{incarnation}:{ending.index}:{ending.time_ns}:{command.operation_id}"
-    return FOLLOW_UP_PREFIX + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+def give_positional_id(state: OutboxState, follow_up: CommandRecord) -> None:
+    """Rename an unfinished follow-up whose stable id is taken at its resource. It keeps its place in its lane."""
+    old, command = follow_up.operation_id, state.commands.get(origin_of(follow_up) or "")
+    rows = [row for row, each in follow_ups_of(state, command) if each is follow_up] if command else []
+    # The command finds its follow-up by this id. If the command is forgotten, any new id will do.
+    new = positional_id(state, command.operation_id, rows[0]) if command and rows else ""
+    new = new or positional_id(state, old, follow_up.rows[0])
+    if state.captures.active:
+        state.captures.keep(follow_up)
+    before = command_hash_sum(follow_up)
+    del state.by_id[old]
+    follow_up.operation_id, state.by_id[new] = new, follow_up
+    state.hash_sum = sum_of(state.hash_sum - before + command_hash_sum(follow_up))
+    links = state.newer_endings.items()
+    state.newer_endings = {key.replace(old, new): value.replace(old, new) for key, value in links}
+    for loss in [table[old] for table in state.losses.by_id.values() if old in table]:
+        drop_loss(state, loss)
+        put_loss(state, replace(loss, number=state.losses.next_number, operation_id=new))
 
 
 def _lane_of(command: CommandRecord) -> str:
@@ -293,10 +307,22 @@ def _shared_lane(command: CommandRecord) -> str:
     return FOLLOW_UP_PREFIX + hashlib.blake2b(name.encode(), digest_size=16).hexdigest()
 
 
-def payload_for(state: OutboxState, command: CommandRecord) -> bytes:
-    """The payload that reports the command's latest ending."""
-    follow_up = _report(command)
-    return _payload_of(follow_up, enqueue_entry(follow_up), state.level)
+def corrected(state: OutboxState, follow_up: CommandRecord, command: CommandRecord) -> tuple[bytes, bytes]:
+    """The payload and the digest with which the follow-up reports the command's latest ending."""
+    report = _report(command, follow_up.operation_id, follow_up.resource, follow_up.effect, follow_up.lane)
+    payload = _payload_of(report, enqueue_entry(report), state.level)
+    return payload, _digest_of(report, payload)
+
+
+def _digest_of(follow_up: FollowUp, payload: bytes) -> bytes:
+    """An identical command that returns after the retention has follow-ups with the same stable ids and payloads.
+
+    A ledger may still have those. The time in the digest makes it refuse the id, and not answer with the old success.
+    """
+    digest = digest_fields(follow_up.resource, follow_up.effect, follow_up.lane, payload)
+    if not follow_up.command_submitted_ns:
+        return digest
+    return hashlib.blake2b(b"%d:%b" % (follow_up.command_submitted_ns, digest), digest_size=len(digest)).digest()
 
 
 def _payload_of(follow_up: FollowUp, enqueue: Enqueue, level: int) -> bytes:

@@ -28,7 +28,8 @@ from . import (
     retention,
     uncertainty,
 )
-from .lifecycle import Expired, SubmitResult
+from .lifecycle import Expired
+from .record import SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
 from .state import OutboxState

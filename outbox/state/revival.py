@@ -24,7 +24,9 @@ The state machine tests for this suffix, so it cannot be reworded.
 """
 DISMISSED = " (dismissed by an operator)"
 """A suffix for the error text of a failed follow-up that was discarded. It cannot be reworded either."""
-FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
+ID_REFUSED = "OPERATION_ID_REUSED"
+"""Starts the error text if a ledger has applied another command under the id."""
+FROM_THE_LEDGER = (ID_REFUSED, "LANE_SUPERSEDED")
 KEY_REUSED = "its key was used for another request"
 """A part of the error text if the target says so. The other request may have been executed. It cannot be reworded."""
 _REPLACED = " (replaced by "

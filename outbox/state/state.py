@@ -73,6 +73,8 @@ class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     error: str
     request: bytes
     metadata: dict[str, str] = {}
+    command_submitted_ns: int = 0
+    """Set only if the follow-up has a stable id, because only then is it a part of the digest."""
 
 
 class OutboxState:

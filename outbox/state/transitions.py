@@ -45,6 +45,10 @@ class AttemptVerdict(IntEnum):
     """Like NOT_ATTEMPTED, but the attempt may have been applied. The resource would recognise a repeat."""
     REJECTED = 8
     """Like FAILED, and the rejection covers the earlier attempts too. Needs feature level 4."""
+    RENAMED = 9
+    """Like NOT_ATTEMPTED, and the follow-up gets another id, because its ledger has that one. Needs feature level 8."""
+    DROPPED = 10
+    """The follow-up is cancelled, because its resource may have a later ending. Needs feature level 8."""
 
 
 class Ruling(IntEnum):
@@ -84,7 +88,7 @@ class Trigger(StrEnum):
     CANCEL_UNSURE = "cancel-unsure"
     """Cancellation was requested, but an attempt may have been applied."""
     DROP = "drop"
-    """A pending cancellation completes."""
+    """A pending cancellation completes, or a follow-up is dropped."""
     EXPIRE = "expire"
     GIVE_UP = "give-up"
     """An operator resolves a command in doubt as not applied."""

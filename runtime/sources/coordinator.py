@@ -160,7 +160,8 @@ class SourceCoordinator(LoopObserver):
     def unkept_from_ns(self) -> int:
         relays = (relay for name, (relay, _) in self._running.items() if self.sources[name].keep_ns)
         keepers = (each.exchange.endings for each in relays if each.progress.state != "unavailable")
-        return min((each.unkept_from_ns(self._loop.wake) for each in keepers), default=TIME_NS_MAX)
+        waits = (each.wait for each in keepers if each.is_behind)
+        return min((each.unkept_from_ns(self._loop.wake) for each in waits), default=TIME_NS_MAX)
 
     def were_read_since(self, time_ns: int) -> bool:
         waiting = [

@@ -8,7 +8,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...base.token import FencingToken
-from ...outbox.dispatch.sources import REPLACES
 from ...outbox.state.codec import (
     Abandon,
     Cancel,
@@ -24,12 +23,14 @@ from ...outbox.state.codec import (
     Uncertain,
 )
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.follow_up_ids import is_stable_id
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.on_end import is_follow_up_id
 from ...outbox.state.record import AT_REST, FINAL, CommandRecord
 from ...outbox.state.revival import DISMISSED, may_be_revived
 from ...outbox.state.transitions import AttemptVerdict, Ruling
 from .ending_rows import Ending
+from .renamed_follow_ups import note_predecessors
 
 SUCCESS_BYTES_MAX = 1 << 16
 """The successes of one entry have at most this many bytes of results, unless it has only one."""
@@ -85,15 +86,10 @@ def entries_for(ending: Ending, command: CommandRecord, token: FencingToken) -> 
         return []
     if state is CommandState.SUCCEEDED:
         return [success(ending, command)]
-    if state is CommandState.IN_DOUBT and ending.id != name:
+    if state is CommandState.IN_DOUBT and (ending.id != name or is_stable_id(name)):
         return [Uncertain(resource, token, [command.index], True)]
-    named = command.error.removeprefix(REPLACES).split() if command.error.startswith(REPLACES) else []
-    more = [each for each in ending.id.split() if each not in (name, *named)] if ending.id != name else []
-    if state not in AT_REST and more:
-        # The old follow-up may have succeeded in the last moment. See ``outbox/dispatch/predecessors.py``.
-        attempt = DispatchRow(command.index, command.attempt + 1)
-        row = OutcomeRow(*attempt, AttemptVerdict.NOT_ATTEMPTED, b"", REPLACES + " ".join([*named, *more]), 0)
-        return [Dispatch(resource, token, [attempt]), Outcome(resource, token, [row])]
+    if state not in AT_REST and ending.id not in ("", name):
+        return note_predecessors(command, ending.id.split(), token)
     if state is CommandState.CANCELLED:
         return cancel_unapplied(command, token, ending.error, f"it was cancelled {_BEFORE}")
     if state not in (CommandState.FAILED, CommandState.DEAD):

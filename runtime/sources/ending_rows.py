@@ -11,13 +11,16 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import TERMINAL, CommandRecord
 
 ROW_CHARACTERS = 1 << 18
 """A row ends with the ending that reaches about this size."""
 DIGEST_BYTES = 9
 """How much of a plain success's digest is kept. It only has to tell apart the commands that have had one id."""
+SUPERSEDED = "not executed: its command had another ending before the restore"
 _SUCCEEDED = CommandState.SUCCEEDED
 _SUCCESS_CHARACTERS = 32
 _MANY = '{"id":"",'
@@ -58,6 +61,18 @@ class Ending(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     def is_of(self, digest: bytes) -> bool:
         return self.digest[:DIGEST_BYTES] == digest[:DIGEST_BYTES]
+
+
+def unfinished_follow_up(ending: Ending) -> Ending:
+    """The state of a follow-up of ``ending`` whose own ending no source has kept."""
+    return Ending("", b"", ending.incarnation, ending.time_ns, 1, CommandState.COMMITTED)
+
+
+def superseded_follow_up(ending: Ending, command: CommandRecord | None) -> Ending | None:
+    """The cancellation of a follow-up that reports another state than ``ending``, if that is its command's last."""
+    if ending.state in TERMINAL and (command is None or command.state is ending.state):
+        return replace(unfinished_follow_up(ending), state=CommandState.CANCELLED, error=SUPERSEDED, follow_up="")
+    return None
 
 
 class _Success(NamedTuple):

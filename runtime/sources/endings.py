@@ -1,7 +1,7 @@
 """Copies to a source with ``keep_rows`` how commands have ended.
 
-Without these copies, a restored log would execute a command that had failed for good or was cancelled, and would repeat
-the follow-up of every success. ``restoration`` reads them back.
+Without these copies, a restored log would execute a command that had failed for good or was cancelled, or put one in
+doubt that had succeeded. ``restoration`` reads them back.
 
 One rule must always hold: a stamp is stored only after every earlier ending. A new leader therefore has to look only at
 what has changed since the stored stamp.
@@ -16,13 +16,14 @@ from typing import Any
 
 from ...outbox.state import codec
 from ...outbox.state.command_state import CommandState
-from ...outbox.state.follow_ups import follow_up_id_of
+from ...outbox.state.follow_up_ids import follow_up_id_of
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.on_end import FOLLOW_UP_PREFIX
 from ...outbox.state.record import AT_REST, CommandRecord
 from ...raft.core.entry import Entry, EntryKind
 from .ending_rows import DIGEST_BYTES, Ending, encode
+from .renamed_follow_ups import WaitForEndings
 from .table import Table, run_on
 
 UNWRITTEN_MAX = 100_000
@@ -31,8 +32,6 @@ PAUSE_S = 0.01
 """The pause between two writes, so that a flood of endings leaves the database to the application."""
 SUCCESS_PAUSE_S = 0.1
 """The pause if only successes wait that have nothing to do with a follow-up. Under load, they go with the stamps."""
-HOLD_S = 2.0
-"""How long follow-ups wait for a source that stores no ending, and does not fail either."""
 SCANNED_AT_ONCE = 4096
 """A write that fills a gap ends when it has this many endings."""
 VISITED_AT_ONCE = 1000
@@ -58,12 +57,9 @@ class EndingKeeper:
         """Whether an ending since the stored stamp may be neither in the table nor on its way there."""
         self._scan: Iterator[list[Ending]] | None = None
         """Yields the endings that fill a gap."""
-        self._kept_ns = self._collected_ns = 0
-        """The endings before the first time are stored, and those before the second are with the current write."""
-        self._hold: asyncio.TimerHandle | None = None
-        """Runs from when follow-ups begin to wait until the next write has ended. It then calls ``_on_stored``."""
-        self._on_stored: Callable[[], None] = lambda: None
-        self._is_late = False
+        self._collected_ns = 0
+        """The endings before this time are stored, or are with the current write."""
+        self.wait = WaitForEndings(self._node_loop)
 
     @property
     def is_behind(self) -> bool:
@@ -72,24 +68,6 @@ class EndingKeeper:
     def begin(self, *, keeps: bool) -> None:
         """Call at each comparison, because another leader or an older database may have left a gap."""
         self._keeps = self._has_gap = self._is_urgent = keeps
-
-    def unkept_from_ns(self, then: Callable[[], None]) -> int:
-        """The time from which endings may not be stored yet. ``then`` is called when the answer has changed.
-
-        A follow-up that ran before its command's ending was stored would be unknown to a restored log, and run again.
-        """
-        if not self.is_behind or self._is_late:
-            return codec.TIME_NS_MAX
-        self._on_stored = then
-        self._hold = self._hold or self._node_loop.call_later(HOLD_S, self._end_hold, True)
-        return self._kept_ns
-
-    def _end_hold(self, is_late: bool) -> None:
-        self._is_late = is_late
-        if hold := self._hold:
-            hold.cancel()
-            self._hold = None
-            self._on_stored()
 
     async def write_paced(self, table: Table) -> None:
         """Write if the pause is over, and wake the relay when the next write is due. Rows do not wait for the pause."""
@@ -172,8 +150,8 @@ class EndingKeeper:
         return not self._has_gap
 
     async def _written(self) -> None:
-        self._writing, self._kept_ns = [], self._collected_ns
-        self._end_hold(False)
+        self._writing = []
+        self.wait.stored(self._collected_ns)
 
     def _changed_since(self, since_ns: int) -> Iterator[list[Ending]]:
         machine = self._machine

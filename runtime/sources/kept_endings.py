@@ -1,7 +1,7 @@
 """Decides which of the endings that the sources have kept belongs to a command of a restored log.
 
-A command that ends again gets a follow-up with a new id. So each ending names its follow-up, and the new follow-up gets
-the ending of that one. Nothing here depends on who has restored what so far, so the next leader finds the same answers.
+Each ending names its follow-up, so that the follow-up which the restored ending creates gets its own ending back too.
+Nothing here depends on who has restored what so far, so the next leader finds the same answers.
 """
 
 from __future__ import annotations
@@ -9,16 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 import msgspec
-from msgspec.structs import replace
 
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.follow_up_ids import incarnation_of, is_stable_id
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
-from ...outbox.state.record import FINAL, TERMINAL, CommandRecord
+from ...outbox.state.record import FINAL, CommandRecord
 from .ending_entries import REDRIVEN
-from .ending_rows import DIGEST_BYTES, Ending
-
-SUPERSEDED = "not executed: its command had another ending before the restore"
+from .ending_rows import DIGEST_BYTES, Ending, superseded_follow_up, unfinished_follow_up
+from .renamed_follow_ups import RenamedFollowUps
 
 
 class Report(msgspec.Struct):
@@ -44,8 +43,7 @@ class KeptEndings:
         self._latest: dict[str, Ending] = {}
         self._displaced: dict[tuple[str, bytes], Ending] = {}
         """By id and digest: the endings of commands whose id was used again after the retention."""
-        self._renamed: dict[str, str] = {}
-        """The ids that follow-ups had before an earlier restore, which may not have stored all endings again."""
+        self._renamed = RenamedFollowUps(machine, self._latest)
         self.eventful: dict[str, None] = {}
         """The ids with an ending that is no plain success."""
         self.wanted: set[str] = set()
@@ -71,10 +69,8 @@ class KeptEndings:
             key = older.id, older.digest[:DIGEST_BYTES]
             if self._displaced.get(key, older).order <= older.order:
                 self._displaced[key] = older
-        elif older.follow_up and newer.follow_up and older.follow_up != newer.follow_up:
-            is_same = (older.state, older.reported) == (newer.state, newer.reported)
-            if is_same and older.incarnation < newer.incarnation:
-                self._renamed[newer.follow_up] = older.follow_up
+        else:
+            self._renamed.note(older, newer)
         return newer
 
     def find(self, name: str, digest: bytes) -> Ending | None:
@@ -109,10 +105,8 @@ class KeptEndings:
         start = next((row for row in command.history if row.index >= command.lane_position), None)
         return ending if not start or start.time_ns <= ending.time_ns or start.note.endswith(REDRIVEN) else None
 
-    def of_predecessor(self, command: CommandRecord) -> Ending | None:
-        """For a follow-up that a restore has created, the latest state of the one that it replaces.
-
-        Its ``id`` lists the ids that the follow-up has had. An older follow-up is compared with a restored copy's.
+    def of_follow_up(self, command: CommandRecord) -> Ending | None:
+        """For a follow-up that a restore has created, the latest state that it had in the earlier incarnation.
 
         A restore also leads commands through states that they never had, such as in doubt on the way to a success. The
         follow-ups of those states get a cancellation.
@@ -120,51 +114,17 @@ class KeptEndings:
         if command.resource == MACHINE or not (report := report_in(command)):
             return None
         origin = self._machine.commands.get(report.command_id)
-        ending = (self.of_predecessor(origin) or self.own(origin)) if origin else self._latest.get(report.command_id)
+        ending = (self.of_follow_up(origin) or self.own(origin)) if origin else self._latest.get(report.command_id)
         if ending is None or (name := ending.follow_up) is None:
             return None
-        is_new = bool(name) and name not in self._machine.commands
-        if command.operation_id in self._latest or self.incarnation_of(command) <= ending.incarnation:
-            return self._of_copy(command, report, origin, ending, name) if origin and is_new else None
+        if not is_stable_id(command.operation_id) or (name and not is_stable_id(name)):
+            return self._renamed.ending_for(command, report.state, origin, ending, name)
+        if incarnation_of(self._machine, command) <= ending.incarnation:
+            return None  # The backup had this follow-up.
+        if own := self._latest.get(command.operation_id):
+            return own
+        is_new = name == command.operation_id or (name and name not in self._machine.commands)
         if is_new and report.state is ending.reported:
-            names = [name]
-            # Restores that alternate between two logs rename a follow-up back and forth.
-            while names[-1] not in self._latest and self._renamed.get(names[-1], name) not in names:
-                names.append(self._renamed[names[-1]])
-            return replace(self._latest.get(names[-1]) or _unfinished(ending), id=" ".join(names))
-        return _superseded(ending, origin)
-
-    def _of_copy(
-        self, command: CommandRecord, report: Report, origin: CommandRecord, ending: Ending, name: str
-    ) -> Ending | None:
-        """For a follow-up that this log had before a restored copy gave its command the follow-up ``name``.
-
-        The other log may have had both, so that ``name`` reports a later ending. It would then have finished this one
-        first. So only a success of ``name`` counts, and only for a follow-up that has not failed.
-        """
-        own, theirs = self._latest.get(command.operation_id), self._latest.get(name)
-        is_later = ending.incarnation > (own.incarnation if own else self.incarnation_of(command))
-        is_own_past = any(number == ending.incarnation for _, number in self._machine.incarnations)
-        is_id_reused = origin.index > command.index
-        if not is_later or is_own_past or is_id_reused or command.state in (CommandState.DEAD, CommandState.FAILED):
-            return None
-        delivered = theirs if theirs and theirs.state is CommandState.SUCCEEDED else None
-        if report.state is ending.reported:
-            return delivered or (None if own else replace(_unfinished(ending), id=name))
-        return _superseded(ending, origin) if delivered and not own else None
-
-    def incarnation_of(self, follow_up: CommandRecord) -> int:
-        """The incarnation that has created it. A leader gives an index to the inherited ones before anything else."""
-        return next((number for since, number in reversed(self._machine.incarnations) if since < follow_up.index), 0)
-
-
-def _unfinished(ending: Ending) -> Ending:
-    """The state of a follow-up of ``ending`` whose own ending no source has kept."""
-    return Ending("", b"", ending.incarnation, ending.time_ns, 1, CommandState.COMMITTED)
-
-
-def _superseded(ending: Ending, origin: CommandRecord | None) -> Ending | None:
-    """The cancellation of a follow-up that reports another state than ``ending``, if that one is the last."""
-    if ending.state in TERMINAL and (origin is None or origin.state is ending.state):
-        return replace(_unfinished(ending), state=CommandState.CANCELLED, error=SUPERSEDED, follow_up="")
-    return None
+            # The ids differ if the command had entered this state more often than it has in this log.
+            return self._latest.get(name) or unfinished_follow_up(ending)
+        return superseded_follow_up(ending, origin)

@@ -19,6 +19,7 @@ from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.sources import Leadership
 from ...outbox.state.codec import Enqueued, Losses, OutboxEntry, Tick
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.follow_up_ids import incarnation_of
 from ...outbox.state.loss_table import LossStatus, Lost
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.on_end import is_follow_up_id
@@ -80,7 +81,7 @@ class Restoration:
         async for command in self._paced(self._unfinished()):
             if (report := report_in(command)) and report.command_id not in self._machine.commands:
                 self.endings.wanted.add(report.command_id)
-                if self.endings.incarnation_of(command) == self._tenure.token.incarnation:
+                if incarnation_of(self._machine, command) == self._tenure.token.incarnation:
                     self.forgotten.add(report.command_id)
 
     async def add(self, endings: list[Ending]) -> None:
@@ -117,7 +118,7 @@ class Restoration:
         while count < (count := len(ended)):  # Each round can create the follow-ups of follow-ups.
             await cancellations.repeat(notes)
             await self._await_follow_ups()
-            notes = await self._end(self._endings_of_predecessors(ended))
+            notes = await self._end(self._endings_of_follow_ups(ended))
         for each in readings.values():
             each.is_applied = True
 
@@ -132,11 +133,11 @@ class Restoration:
             if (ended := machine.commands.get(name)) and (ending := self.endings.own(ended)):
                 yield ended, ending
 
-    async def _endings_of_predecessors(self, ended: set[int]) -> AsyncIterator[tuple[CommandRecord, Ending]]:
+    async def _endings_of_follow_ups(self, ended: set[int]) -> AsyncIterator[tuple[CommandRecord, Ending]]:
         """``ended`` collects the indexes of the follow-ups that were yielded."""
         async for command in self._paced(self._unfinished()):
             is_new = command.index not in ended and is_follow_up_id(command.operation_id)
-            if is_new and (ending := self.endings.of_predecessor(command)):
+            if is_new and (ending := self.endings.of_follow_up(command)):
                 ended.add(command.index)
                 yield command, ending
 

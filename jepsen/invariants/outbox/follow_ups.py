@@ -9,11 +9,13 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from ....base.levels import LINKED_FOLLOW_UPS_LEVEL
+from ....base.levels import LINKED_FOLLOW_UPS_LEVEL, STABLE_IDS_LEVEL
+from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.codec import ABANDON, ENQUEUE, PLACE, Abandon, decode
 from ....outbox.state.command_state import CommandState
+from ....outbox.state.follow_ups import DROPPED
 from ....outbox.state.loss_table import LossStatus, Lost
-from ....outbox.state.on_end import OnEndInLane
+from ....outbox.state.on_end import MACHINE, OnEndInLane, is_follow_up_id
 from ....outbox.state.record import CommandRecord
 from ....outbox.state.state import FollowUp
 from ....raft.core.entry import Entry, EntryKind
@@ -33,8 +35,10 @@ class OneFollowUp(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._replay: Replay | None = None
-        self._ids: dict[str, Entry] = {}
-        """The entry that created each follow-up, by id. It includes follow-ups that were lost in a restore."""
+        self._ids: dict[str, tuple[Entry, FollowUp]] = {}
+        """Each follow-up and the entry that created it, by id. It includes follow-ups that were lost in a restore."""
+        self._first_ids: dict[tuple[str, bytes, str], str] = {}
+        """From feature level 8, the id for a command's first ending in a state, by its id, digest and state."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
         self._endings: dict[str, tuple[int, CommandRecord]] = {}
@@ -94,6 +98,8 @@ class OneFollowUp(Property):
             on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
             if on_end is None or operation.state is state or operation.state not in on_end.states:
                 continue
+            if DROPPED in operation.error:
+                continue
             if operation.cancel_ns and machine.losses.status(Lost.ROW, operation.operation_id) is LossStatus.ABANDONED:
                 continue
             own = [each for each in created if each.command_id == operation.operation_id]
@@ -102,6 +108,8 @@ class OneFollowUp(Property):
                 raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
+            if machine.level >= STABLE_IDS_LEVEL and on_end.resource != MACHINE:
+                self._check_stable(operation, own[0])
             self.ledger.world.reports.add(own[0], self.ledger.incarnation)
             if machine.level >= LINKED_FOLLOW_UPS_LEVEL:
                 self._endings[own[0].id] = entry.index, operation
@@ -109,8 +117,10 @@ class OneFollowUp(Property):
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
 
     def _check_names(self, entry: Entry, operation: CommandRecord, follow_up: FollowUp) -> None:
-        # A forced recovery commits its surviving entries again. The same entry is the same ending, not a new one.
-        if self._ids.setdefault(follow_up.id, entry) != entry:
+        # Another log may reach the same ending again, and a forced recovery commits its surviving entries again.
+        made_by, first = self._ids.setdefault(follow_up.id, (entry, follow_up))
+        is_same = (first.command_id, first.state) == (follow_up.command_id, follow_up.state)
+        if made_by != entry and (follow_up.id in self._endings or not is_same):
             raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
         earlier = self._lanes.get(operation.index)
         if earlier == "" and operation.operation_id in self.ledger.redone:
@@ -119,6 +129,18 @@ class OneFollowUp(Property):
         if earlier is not None and not (earlier and earlier == follow_up.lane):
             raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
         self._lanes[operation.index] = follow_up.lane
+
+    def _check_stable(self, operation: CommandRecord, follow_up: FollowUp) -> None:
+        """Every log must give a command's first ending in a state the same id. No seed reuses a forgotten id."""
+        if sum(row.state == operation.state for row in operation.rows) > 1 or len(operation.rows) >= HISTORY_ROWS_MAX:
+            return
+        key = (
+            operation.operation_id,
+            b"" if is_follow_up_id(operation.operation_id) else operation.digest,
+            operation.state,
+        )
+        if (first := self._first_ids.setdefault(key, follow_up.id)) != follow_up.id:
+            raise self.broken(f"{follow_up} had the id {first!r} before, so its resource would apply it again")
 
     def _enqueued(self, entry: Entry, oldest: FollowUp, placed: CommandRecord | None) -> None:
         if placed is not None:

@@ -53,6 +53,8 @@ _AFTER = {
     AttemptVerdict.IN_DOUBT: (CommandState.IN_DOUBT,),
     AttemptVerdict.UNANSWERED: (CommandState.RETRY_WAIT,),
     AttemptVerdict.NO_RESPONSE: _FREE,
+    AttemptVerdict.RENAMED: _FREE,
+    AttemptVerdict.DROPPED: (CommandState.CANCELLED,),
 }
 _COUNTED = (
     AttemptVerdict.FAILED,
@@ -63,7 +65,9 @@ _COUNTED = (
 )
 """The verdicts that count towards the limit on failed attempts."""
 _UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.NO_RESPONSE)
-_AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, *_UNSURE)
+_SURE = (AttemptVerdict.REJECTED, AttemptVerdict.RENAMED, AttemptVerdict.DROPPED)
+"""The verdicts that speak for the earlier attempts too."""
+_AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, AttemptVerdict.RENAMED, *_UNSURE)
 """Verdicts that lead to another attempt unless the command is cancelled."""
 
 
@@ -225,7 +229,7 @@ class OutboxRules(Property):
         """
         verdict = AttemptVerdict(row.verdict)
         was_unsure = was.maybe_applied or (counts and verdict in _UNSURE)
-        was_unsure = was_unsure and not (counts and verdict is AttemptVerdict.REJECTED)
+        was_unsure = was_unsure and not (counts and verdict in _SURE)
         allowed_states: tuple[CommandState, ...] = _AFTER[verdict]
         fenced, level = _is_fenced(replay, operation), replay.applier.cluster.level
         heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced, level=level)
@@ -238,9 +242,9 @@ class OutboxRules(Property):
             allowed = " or ".join(allowed_states)
             raise self.broken(f"{_text(entry)} says {verdict.name}: {_told(operation, was)}, and not {allowed}")
         failures = was.failures + (counts and verdict in _COUNTED)
-        self._expect(
-            entry, operation, was, was._replace(state=after or was.state, failures=failures, maybe_applied=was_unsure)
-        )
+        unwanted = was.unwanted or (counts and verdict is AttemptVerdict.DROPPED)
+        then = was._replace(state=after or was.state, failures=failures, maybe_applied=was_unsure, unwanted=unwanted)
+        self._expect(entry, operation, was, then)
 
     def _activated(
         self, entry: Entry, made: Activation, touched: Touched, previous: Activation | None, replay: Replay

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ....outbox.dispatch.follow_ups import FollowUps
-from ....outbox.state import follow_ups, snapshot
+from ....outbox.state import follow_up_ids, follow_ups, snapshot
 from .mutant import mutants_of
 
 _mutant = mutants_of("outbox")
@@ -25,9 +25,15 @@ MUTANTS = (
     ),
     _mutant(
         "all endings of a command have one id",
-        follow_ups.follow_up_id_of,
-        "{incarnation}:{ending.index}:{ending.time_ns}:",
-        "",
+        follow_up_ids.new_follow_up_id,
+        "row = command.rows[-1]",
+        "return stable_id(command, '', 0)",
+    ),
+    _mutant(
+        "a restore renames a follow-up",
+        follow_up_ids.stable_id,
+        "{ending}:{count}:",
+        "{ending}:{count}:{command.term}:{command.rows[-1].index}:",
     ),
     _mutant("the last ending has no lane", follow_ups._lane_of, "if ended_before or ", "if "),
     _mutant("on_end_in_lane is ignored", follow_ups.create_follow_ups, "lane = _shared_lane(command)", "pass"),

@@ -29,7 +29,7 @@ from ....outbox.dispatch.policy import RetryPolicy
 from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found, Guarantee
 from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.command_state import CommandState
-from ....outbox.state.follow_ups import follow_up_id_of
+from ....outbox.state.follow_up_ids import follow_up_id_of
 from ....outbox.state.on_end import MACHINE, is_follow_up_id, is_timer
 from ....outbox.state.record import TERMINAL
 from ....outbox.state.state import OutboxState

@@ -173,10 +173,6 @@ class DispatchWanted(Struct, frozen=True):
 
 class CommandDue(Struct, frozen=True):
     command: CommandRecord
-    origin_index: int | None = None
-    """For a follow-up, the index of the command whose ending it reports, or 0 if that command is forgotten."""
-    keeping: Collection[str] = ()
-    """The sources with ``keep_rows``."""
 
 
 class OperatorAccepts(Struct, frozen=True):

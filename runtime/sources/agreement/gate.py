@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 
 from ....base.errors import OperationIdReused
-from ....base.levels import RECEIPTS_LEVEL
+from ....base.levels import RECEIPTS_LEVEL, STABLE_IDS_LEVEL
 from ....base.token import FencingToken
 from ....base.units import SECOND
 from ....outbox.dispatch.sources import SourceGate
-from ....outbox.resource import Fence
-from ....outbox.state.codec import TIME_NS_MAX
-from ....outbox.state.follow_ups import awaited_ending, origin_of
+from ....outbox.resource import Fence, Resource
+from ....outbox.state.codec import TIME_NS_MAX, Outcome
+from ....outbox.state.follow_ups import awaited_ending
 from ....outbox.state.loss_table import EFFECT_LOST
 from ....outbox.state.record import CommandRecord
 from ....outbox.status import Cause
+from ..renamed_follow_ups import Predecessors, held_for_copy
 from ..table import Row
 from .cluster_ids import is_disposable
 from .events import (
@@ -67,7 +68,7 @@ class AgreementGate(SourceGate):
 
     def redefine(self, names: Collection[str], keeping: Collection[str]) -> None:
         self._records.redefine(names)
-        self._keeping = keeping
+        self._keeping, self.keeps_endings = keeping, bool(keeping)
         self._unanswered.intersection_update(names)
         self.checking.intersection_update(names)
         self.unread.intersection_update(keeping)
@@ -145,10 +146,10 @@ class AgreementGate(SourceGate):
             return f"it waits for {older!r}, which reports an earlier ending of the same command"
         if not self._has_findings:
             return ""
-        origin_index = None
-        if self._keeping and self._disagrees() and (name := origin_of(command)):
-            origin_index = origin.index if (origin := self._machine.commands.get(name)) else 0
-        return "; ".join(self._ask(CommandDue(command, origin_index, self._keeping), self._log) or ())
+        refused = refusal(self._log, CommandDue(command)) or held_for_copy(
+            self._machine, self._log, command, self._keeping
+        )
+        return "; ".join(self._records.messages(self._log).refusal(refused)) if refused else ""
 
     def were_read_since(self, time_ns: int) -> bool:
         return self._records.effects.now_ns() >= time_ns + FIRST_ANSWER_S * SECOND or self._relays.were_read_since(
@@ -176,7 +177,11 @@ class AgreementGate(SourceGate):
 
     def unkept_from_ns(self) -> int:
         """After a restore, the endings are stored only when their follow-ups have been restored too."""
-        return self._relays.unkept_from_ns() if self._keeping and not self.unread else TIME_NS_MAX
+        waits = self._keeping and not self.unread and self._machine.level < STABLE_IDS_LEVEL
+        return self._relays.unkept_from_ns() if waits else TIME_NS_MAX
+
+    def look_up_at_claim(self, resource: Resource, token: FencingToken) -> Callable[[], Awaitable[list[Outcome]]]:
+        return Predecessors(self._machine, resource, token).look_up
 
     def prunable(self, below: int) -> int:
         for name in self._keeping:

@@ -184,20 +184,9 @@ def _command_due(log: LogState, event: CommandDue) -> list[Action]:
             is_unsafe = guarantee is Guarantee.NAKED and command.index <= found.index
         else:
             is_unsafe = _remembers_lanes(log, command.resource) and bool(command.lane) and is_behind(log, found)
-        if is_unsafe or _copy_would_report(log, event, key, found):
+        if is_unsafe:
             return [Refuse(Why.DISAGREEMENT, key, found)]
     return []
-
-
-def _copy_would_report(log: LogState, event: CommandDue, key: str, found: Disagreement) -> bool:
-    """Whether this is a follow-up that a restored copy would repeat under another id.
-
-    Once the copy has claimed a source, this log can store no ending there. The copy therefore ends the command again.
-    """
-    if event.origin_index is None or event.origin_index > found.index or event.command.resource == MACHINE:
-        return False
-    is_claimed = is_behind(log, found) and found.seen_incarnation > log.owner.incarnation
-    return is_claimed and key in map(source_key, event.keeping)
 
 
 # -- the operator ---------------------------------------------------------------------------------

@@ -9,7 +9,10 @@ from fencepost.base.values import DEPTH_MAX, parse
 from fencepost.outbox.state import codec, follow_ups
 from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.outbox.state.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
+from fencepost.outbox.state.follow_up_ids import is_stable_id
 from fencepost.outbox.state.follow_ups import find_command, follow_ups_of, origin_of
+from fencepost.outbox.state.invariants import check
+from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import ENDINGS, OnEndInLane
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
@@ -241,6 +244,62 @@ def test_links_between_delivered_follow_ups_do_not_pile_up():
         for each in enqueue(script):
             deliver(script, each, AttemptVerdict.SUCCEEDED)
     assert len(script.machine.newer_endings) == 1
+
+
+def test_stable_ids_never_change():
+    script = script_with(level=8)
+    end(script, verdict=AttemptVerdict.DEAD, error="503")
+    assert list(script.machine.index_queue) == ["on-end-64463658710b57ab1e1da99fc678ae0d"]
+
+
+def test_stable_id_depends_on_the_command_and_its_ending_and_not_on_the_log():
+    def id_of(*, later=False, **ending):
+        script = script_with(incarnation=1 + later, level=8)
+        for _ in range(later):
+            script.submit("other")
+        end(script, **ending)
+        return enqueue(script)[0].operation_id
+
+    assert id_of() == id_of(later=True, result=b"2")
+    assert len({id_of(), id_of(name="b"), id_of(payload=b"1"), id_of(verdict=AttemptVerdict.FAILED, error="no")}) == 4
+
+
+def test_endings_find_their_follow_ups_while_earlier_ones_leave_the_history():
+    script = script_with(level=8)
+    command = end(script, verdict=AttemptVerdict.DEAD, error="503")
+    for attempts in (1, HISTORY_ROWS_MAX // 2 - 4, 1):
+        assert redrive(script, command)
+        for verdict in [AttemptVerdict.NOT_ATTEMPTED] * (attempts - 1) + [AttemptVerdict.DEAD]:
+            script.dispatch((command, command.attempt + 1))
+            script.outcome(command, command.attempt, verdict, error="503")
+    placed = enqueue(script)
+    assert len({each.operation_id for each in placed}) == 4
+    assert [each for _, each in follow_ups_of(script.machine, command)] == placed[1:]
+
+
+def test_renamed_follow_up_stays_with_its_command_and_stays_outdated():
+    script = script_with(level=8)
+    command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
+    script.write(Resolve("a", Ruling.DONE, 0, None, b"7", "checked"))
+    first, second = enqueue(script)
+    old = first.operation_id
+    script.write(codec.Losses(Lost.ROW, "shop", LossStatus.OPEN, ["a"]))
+    deliver(script, first, AttemptVerdict.RENAMED)
+    assert (first.state, old in script.machine.commands) == ("committed", False)
+    assert [each for _, each in follow_ups_of(script.machine, command)] == [first, second]
+    assert set(script.machine.losses.by_id[Lost.ROW]) == {"a", first.operation_id, second.operation_id}
+    assert follow_ups.overtaken_by(script.machine, first) == second.operation_id
+    check(script.machine)
+
+
+def test_positional_id_is_kept_for_an_ending_from_before_the_upgrade():
+    script = script_with(level=7)
+    command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
+    script.machine.level_raised(8, script.index)
+    script.write(Resolve("a", Ruling.DONE, 0, None, b"7", "checked"))
+    placed = enqueue(script)
+    assert [is_stable_id(each.operation_id) for each in placed] == [False, True]
+    assert [each for _, each in follow_ups_of(script.machine, command)] == placed
 
 
 IN_LANE = Definitions(1, [], [(RESOURCE, "credit", OnEndInLane("shop", "settle"))])

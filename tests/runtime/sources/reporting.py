@@ -1,4 +1,4 @@
-"""A simulated shop with keep_rows, in which every ending has a chain of follow-ups."""
+"""A simulated shop, by default with keep_rows, in which every ending has a chain of follow-ups."""
 
 import itertools
 import json
@@ -17,9 +17,10 @@ CHAIN = {(name, "credit"): OnEnd("db", "relay") for name in ("cards", "mail")} |
 class Shop(SimShop):
     """Each ending at ``cards`` and ``mail`` is relayed, and each ending of that follow-up is reported."""
 
-    def __init__(self, **options):
-        super().__init__(keep_rows=True, **options)
+    def __init__(self, *, keep_rows=True, **options):
+        super().__init__(keep_rows=keep_rows, **options)
         self.on_end, self.calls, self.refusing, numbers = dict(CHAIN), [], set(), itertools.count(1)
+        self.told = {}
         for resource in self.resources.values():
             apply = resource.inner._apply
             resource.inner._apply = lambda *arguments, apply=apply: self._apply(apply, *arguments)
@@ -30,7 +31,10 @@ class Shop(SimShop):
         attempt = next(each for each in arguments if hasattr(each, "payload"))
         told = json.loads(attempt.payload)
         self.calls.append((attempt.effect, told["state"], told["result"]) if told else attempt.operation_id)
-        return failed("refused") if attempt.effect in self.refusing else apply(*arguments)
+        if told:
+            self.told.setdefault(attempt.operation_id, (attempt.effect, told["state"]))
+        is_refused = not self.refusing.isdisjoint((attempt.effect, attempt.operation_id))
+        return failed("refused") if is_refused else apply(*arguments)
 
     def restore(self, saved):
         incarnation = self.incarnation + 1

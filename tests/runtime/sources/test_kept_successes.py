@@ -18,9 +18,14 @@ from .reporting import Shop
 pytestmark = pytest.mark.slow
 
 
+@pytest.fixture(params=[7, 8], ids=["positional ids", "stable ids"])
+def level(request):
+    return request.param
+
+
 @pytest.fixture
-def shop(request):
-    with Shop(**getattr(request, "param", {})) as shop:
+def shop(request, level):
+    with Shop(level=level, **getattr(request, "param", {})) as shop:
         shop.order("first")
         shop.work()
         yield shop
@@ -62,7 +67,7 @@ def test_unfinished_follow_up_runs_once_with_the_original_result(shop):
 @pytest.mark.parametrize(("stop", "is_copied"), [("go_down", True), ("hang", True), ("go_down", False)])
 @pytest.mark.parametrize("was_restored", [False, True])
 def test_original_log_does_not_repeat_the_follow_up_of_a_restored_copy(
-    shop, monkeypatch, stop, is_copied, was_restored
+    shop, level, monkeypatch, stop, is_copied, was_restored
 ):
     def without_follow_ups(endings):
         return encode(each for each in endings if not is_follow_up_id(each.id))
@@ -83,9 +88,11 @@ def test_original_log_does_not_repeat_the_follow_up_of_a_restored_copy(
     db.restart()
     shop.work()
     assert shop.calls[0] == ("relay", "succeeded", 2)
+    executions = shop.executions()
     shop.restore(original)
     shop.work()
-    assert (shop.calls, set(shop.states("relay")), shop.findings()) == ([], {"succeeded"}, [])
+    assert (shop.executions(), set(shop.states("relay")), shop.findings()) == (executions, {"succeeded"}, [])
+    assert len(shop.calls) == (level == 8 and not is_copied)  # The ledger recognises a stable id by itself.
 
 
 def test_original_log_does_not_repeat_the_end_of_a_chain(shop):

@@ -1,4 +1,4 @@
-"""A follow-up that takes effect just before the cluster is lost does not take effect again after a restore."""
+"""Below feature level 8, a follow-up that takes effect just before the cluster is lost is not repeated by a restore."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ import pytest
 from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
-from fencepost.runtime.sources.endings import HOLD_S
+from fencepost.runtime.sources.renamed_follow_ups import HOLD_S
 
 from .recovering import sql
 from .reporting import Shop
@@ -15,7 +15,7 @@ from .reporting import Shop
 
 @pytest.fixture
 def shop(request):
-    with Shop(**getattr(request, "param", {})) as shop:
+    with Shop(level=7, **getattr(request, "param", {})) as shop:
         shop.order("first")
         shop.work()
         yield shop

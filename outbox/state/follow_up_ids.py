@@ -1,0 +1,91 @@
+"""The ids of follow-ups. They are replicated state, so a change to either form needs a new feature level.
+
+A *stable* id depends only on the command and its ending. A restored log therefore gives an ending the id that the lost
+log gave it, and the follow-up's resource recognises the repeat. A *positional* id depends on the log entry that ended
+the command, and so is new in every log. It is used below feature level 8, and wherever the stable id is taken.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from itertools import pairwise
+
+from ...base.levels import STABLE_IDS_LEVEL
+from .bookkeeping import HISTORY_ROWS_MAX
+from .on_end import FOLLOW_UP_PREFIX, MACHINE, is_follow_up_id
+from .record import CommandRecord, HistoryRow
+from .state import FollowUp, OutboxState
+
+_TAG = "57ab1e1d"
+"""Eight digits in the middle of every stable id, which tell it from a positional one."""
+_TAG_AT = len(FOLLOW_UP_PREFIX) + 12
+_TRIMMED_MAX = 8
+"""How many endings in one state may have left a full history, before the follow-ups of later ones are not found."""
+
+
+def is_stable_id(operation_id: str) -> bool:
+    return operation_id.startswith(_TAG, _TAG_AT) and is_follow_up_id(operation_id)
+
+
+def stable_id(command: CommandRecord, ending: str, count: int) -> str:
+    """The id for the command's entering the state ``ending``, after it has done so ``count`` times before.
+
+    The digest of a follow-up is left out, because it changes with the result that the follow-up reports.
+    """
+    name = command.operation_id
+    text = f"{ending}:{count}:{'' if is_follow_up_id(name) else command.digest.hex()}:{name}"
+    digits = hashlib.blake2b(text.encode(), digest_size=12).hexdigest()
+    return f"{FOLLOW_UP_PREFIX}{digits[:12]}{_TAG}{digits[12:]}"
+
+
+def positional_id(state: OutboxState, command_id: str, ending: HistoryRow) -> str:
+    """The hash includes the incarnation, because log indexes repeat after a restore."""
+    text = f"{incarnation_of(state, ending)}:{ending.index}:{ending.time_ns}:{command_id}"
+    return FOLLOW_UP_PREFIX + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+def incarnation_of(state: OutboxState, made: HistoryRow | CommandRecord) -> int:
+    """The incarnation that has made this ending or follow-up.
+
+    A leader gives an index to the follow-ups that it inherits before it records its own incarnation.
+    """
+    return next((number for since, number in reversed(state.incarnations) if since < made.index), 0)
+
+
+def times_entered(command: CommandRecord, ending: str, before: HistoryRow) -> int:
+    """How often the command had entered the state ``ending`` before this row of its history."""
+    changes = (row for earlier, row in pairwise(command.rows) if row.state != earlier.state)
+    return sum(row.state == ending and row.index < before.index for row in changes)
+
+
+def new_follow_up_id(state: OutboxState, command: CommandRecord, resource: str) -> str:
+    """The id of the follow-up for the ending that the command has just had.
+
+    The state machine goes back with the log, so it needs no stable ids, and its endings must be applied again. The
+    stable id is taken if an identical command was forgotten, but its follow-up is still remembered.
+    """
+    row = command.rows[-1]
+    if state.level >= STABLE_IDS_LEVEL and resource != MACHINE:
+        name = stable_id(command, row.state, times_entered(command, row.state, row))
+        if name not in state.index_queue and name not in state.commands:
+            return name
+    return positional_id(state, command.operation_id, row)
+
+
+def follow_up_id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
+    """The id of the follow-up that reports the history row ``ending``. It names no command if none is remembered."""
+    for name in _stable_candidates(command, ending) if state.level >= STABLE_IDS_LEVEL else ():
+        # A follow-up has the time of its ending. One with another time belongs to an earlier use of the command's id.
+        if isinstance(waiting := state.index_queue.get(name), FollowUp):
+            if waiting.time_ns == ending.time_ns:
+                return name
+        elif (placed := state.commands.get(name)) and placed.submitted_ns == ending.time_ns:
+            return name
+    return positional_id(state, command.operation_id, ending)
+
+
+def _stable_candidates(command: CommandRecord, ending: HistoryRow) -> Iterator[str]:
+    """A full history may have lost earlier endings since this one was counted."""
+    count, trimmed = times_entered(command, ending.state, ending), len(command.rows) >= HISTORY_ROWS_MAX
+    return (stable_id(command, ending.state, count + more) for more in range(1 + trimmed * _TRIMMED_MAX))

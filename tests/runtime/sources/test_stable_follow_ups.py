@@ -1,0 +1,223 @@
+"""From feature level 8, a follow-up keeps its id through a restore, and its resource recognises it."""
+
+import asyncio
+import json
+
+import pytest
+
+from fencepost import Wait
+from fencepost.base.units import SECOND
+from fencepost.jepsen.sim.table import SimTable
+from fencepost.outbox.state.codec import Retention
+from fencepost.outbox.state.invariants import check
+from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.on_end import OnEnd, OnEndInLane
+from fencepost.resources.common.outcomes import doubt
+
+from .recovering import sql
+from .reporting import Shop
+
+SHORT = {"retention": Retention(5 * SECOND, 0)}
+KEEPING = {"keep_rows": True}
+
+
+@pytest.fixture
+def shop(request):
+    with Shop(**{"keep_rows": False, **getattr(request, "param", {})}) as shop:
+        shop.order("first")
+        shop.work()
+        yield shop
+        check(machine := shop.node("n1").machine)
+        (copy := OutboxMachine()).restore(machine.snapshot())
+        assert copy.state_hash() == machine.state_hash()
+
+
+def told(shop):
+    """What the follow-ups that took effect have said, in order."""
+    return [shop.told[name] for each in shop.resources.values() for _, name in each.store.effects if name in shop.told]
+
+
+def submit(shop, name, resource, **options):
+    shop.operator.submit(name, resource=resource, effect="credit", payload=b"{}", wait=Wait.COMMITTED, **options)
+    shop.work(1)
+
+
+def redefine(shop, **on_end):
+    shop.on_end.clear()
+    shop.on_end.update({(name, "credit"): each for name, each in on_end.items()})
+    shop.kill("n1")
+    shop.work()
+
+
+def back_up_while_it_waits(shop, name, resource):
+    shop.call("resource.pause", name=resource)
+    submit(shop, name, resource)
+    saved = shop.save_log()
+    shop.call("resource.resume", name=resource)
+    return saved
+
+
+def restore(shop, saved, resource):
+    shop.restore(saved)
+    shop.work()
+    shop.call("resource.resume", name=resource)
+    shop.work()
+
+
+@pytest.mark.parametrize("in_backup", [True, False])
+def test_chain_takes_effect_once_through_two_restores(shop, in_backup):
+    saved = back_up_while_it_waits(shop, "paid", "cards") if in_backup else shop.save_log()
+    for _ in range(3):
+        submit(shop, "paid", "cards")
+        assert told(shop) == [("relay", "succeeded"), ("report", "succeeded")]
+        assert shop.states("relay") + shop.states("report") == ["succeeded", "succeeded"]
+        assert shop.follow_ups("paid")[0].result == b"3" or not in_backup
+        restore(shop, saved, "cards")
+
+
+def test_ending_with_another_result_counts_as_delivered(shop):
+    saved = shop.save_log()
+    submit(shop, "sent", "mail")
+    restore(shop, saved, "mail")
+    submit(shop, "sent", "mail")
+    (follow_up,) = shop.follow_ups("sent")
+    assert (json.loads(follow_up.payload)["result"], follow_up.state) == (5, "succeeded")
+    assert (told(shop), shop.findings()) == ([("relay", "succeeded"), ("report", "succeeded")], [])
+
+
+def test_follow_up_that_the_lost_log_had_not_delivered_runs(shop):
+    shop.resources["db"].go_down()
+    restore(shop, back_up_while_it_waits(shop, "paid", "cards"), "cards")
+    shop.resources["db"].come_up()
+    shop.work(10)
+    assert told(shop) == [("relay", "succeeded"), ("report", "succeeded")]
+
+
+@pytest.mark.parametrize("target", ["db", "cards"])
+def test_doubt_is_not_reported_after_the_success(shop, target):
+    redefine(shop, mail=OnEnd(target, "credit"))
+    restore(shop, back_up_while_it_waits(shop, "sent", "mail"), "mail")
+    shop.call("command.resolve", id="sent", note="checked", **{"as": "done"})
+    assert [each.state for each in shop.follow_ups("sent")] == ["cancelled", "succeeded"]
+    assert (told(shop), shop.findings()) == ([("credit", "succeeded")], [])
+
+
+def test_dropped_follow_up_is_not_reported_itself(shop):
+    restore(shop, back_up_while_it_waits(shop, "sent", "mail"), "mail")
+    assert (shop.states("relay"), shop.states("report")) == (["cancelled"], [])
+
+
+def test_failure_is_not_reported_after_the_success(shop):
+    redefine(shop, mail=OnEnd("db", "credit"))
+    saved = shop.save_log()
+    submit(shop, "sent", "mail")
+    restore(shop, saved, "mail")
+    shop.refusing = {"sent"}
+    submit(shop, "sent", "mail")
+    assert ([each.state for each in shop.follow_ups("sent")], told(shop)) == (["cancelled"], [("credit", "succeeded")])
+
+
+@pytest.mark.parametrize(
+    ("shop", "on_end"),
+    [({}, OnEnd("db", "credit")), ({}, OnEnd("cards", "credit", ("in-doubt",))), (KEEPING, OnEnd("cards", "credit"))],
+    ids=["the ledger has no later ending", "no later ending is reported", "no later ending is kept"],
+    indirect=["shop"],
+)
+def test_doubt_is_reported_if_it_overwrites_nothing(shop, on_end):
+    redefine(shop, mail=on_end)
+    shop.call("resource.pause", name="mail")
+    submit(shop, "sent", "mail")
+    restore(shop, shop.save_log(), "mail")
+    assert told(shop) == [("credit", "in-doubt")]
+
+
+def test_doubt_that_no_restore_has_caused_is_reported_without_a_ledger(shop, monkeypatch):
+    redefine(shop, mail=OnEnd("cards", "credit"))
+    restore(shop, shop.save_log(), "mail")
+    monkeypatch.setattr(shop.resources["mail"].inner, "_apply", lambda *_: doubt("no answer"))
+    submit(shop, "sent", "mail")
+    assert told(shop) == [("credit", "in-doubt")]
+
+
+def test_each_failure_of_a_command_is_reported_once(shop):
+    redefine(shop, mail=OnEnd("db", "credit"))
+    saved, shop.refusing = shop.save_log(), {"sent"}
+    submit(shop, "sent", "mail")
+    shop.call("command.redrive", id="sent")
+    restore(shop, saved, "mail")
+    submit(shop, "sent", "mail")
+    for expected in (2, 3):
+        shop.call("command.redrive", id="sent")
+        assert told(shop) == [("credit", "failed")] * expected
+
+
+@pytest.mark.parametrize("shop", [SHORT], indirect=True)
+@pytest.mark.parametrize("was_restored", [False, True])
+@pytest.mark.parametrize("remembered_by", ["ledger", "log"])
+def test_identical_command_that_returns_after_the_retention_gets_its_follow_up(shop, was_restored, remembered_by):
+    redefine(shop, mail=OnEndInLane("db", "credit"))
+    shop.resources["mail"].inner._effects["credit"] = lambda _: b"1"
+    if remembered_by == "log":
+        shop.call("resource.pause", name="db")
+    submit(shop, "daily", "mail", lane="ada")
+    if was_restored:
+        shop.restore(shop.save_log())
+    shop.work(10)
+    assert "daily" not in shop.node("n1").machine.commands
+    shop.call("resource.pause", name="db")
+    for name in ("daily", "next"):
+        submit(shop, name, "mail", lane="ada")
+    shop.call("resource.resume", name="db")
+    (daily,), (behind,) = shop.follow_ups("daily"), shop.follow_ups("next")
+    assert told(shop) == [("credit", "succeeded")] * 3
+    assert [name for _, name in shop.resources["db"].store.effects[-2:]] == [daily.operation_id, behind.operation_id]
+    assert (daily.state, daily.failures, shop.findings()) == ("succeeded", 0, [])
+
+
+@pytest.mark.parametrize("shop", [KEEPING], indirect=True)
+def test_follow_up_does_not_wait_for_its_ending_to_be_kept(shop, monkeypatch):
+    saved = shop.save_log()
+    with monkeypatch.context() as patch:
+        patch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
+        shop.order("paid", "cards")
+        shop.work(0.5)
+    assert len(told(shop)) == 2
+    shop.restore(saved)
+    shop.work()
+    assert (len(told(shop)), shop.states("relay"), shop.findings()) == (2, ["succeeded"], [])
+
+
+@pytest.mark.parametrize("shop", [KEEPING], indirect=True)
+def test_follow_up_is_not_held_for_a_restored_copy(shop):
+    saved = shop.save_log()
+    shop.resources["cards"].hang()
+    shop.order("paid", "cards")
+    shop.work(1)
+    sql(shop, "UPDATE fencepost_source SET incarnation = 2")
+    shop.resources["cards"].go_on()
+    shop.work()
+    assert len(told(shop)) == 2
+    shop.restore(saved)
+    shop.work()
+    assert len(told(shop)) == 2
+
+
+@pytest.mark.parametrize("shop", [{"level": 7, **KEEPING}], indirect=True)
+@pytest.mark.parametrize("upgraded", ["before the loss", "after the restore"])
+def test_upgrade_between_the_backup_and_the_restore_repeats_nothing(shop, upgraded):
+    saved = shop.save_log()
+    if upgraded == "after the restore":
+        shop.order("paid", "mail")
+        shop.work(1)
+        shop.database.failing = 2
+        shop.restore(saved)
+        shop.work()
+    shop.call("cluster.upgrade")
+    assert shop.node("n1").machine.level == 8
+    if upgraded == "before the loss":
+        shop.order("paid", "mail")
+        shop.work(1)
+        shop.restore(saved)
+    shop.database.failing = 0
+    shop.work(10)
+    assert (len(told(shop)), shop.states("relay"), shop.findings()) == (2, ["succeeded"], [])
