@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ..base.levels import SCOPES_LEVEL, UNCERTAIN_LEVEL, VERDICTS_LEVEL
+from ..base.levels import SCOPES_LEVEL, STABLE_IDS_LEVEL, UNCERTAIN_LEVEL, VERDICTS_LEVEL
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_timer
@@ -55,7 +55,7 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append(f"failed follow-ups that may have been redriven since: {failed:,}; check them before you redrive")
     if any(machine.pending.values()):
         lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
-    if machine.on_end:
+    if machine.on_end and machine.level < STABLE_IDS_LEVEL:
         lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
     # From this level on, such a default id is derived from the ended command, so its resource recognises the repeat.
     if machine.level < VERDICTS_LEVEL and any(each.resource == MACHINE for each in machine.on_end.values()):

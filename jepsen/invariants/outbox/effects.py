@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from ....outbox.dispatch.policy import OnDead
 from ....outbox.resource import AttemptStatus, Guarantee
 from ....outbox.state.codec import PLACE, Redo, Redrive, decode, digest
@@ -31,9 +33,15 @@ class EffectOnce(Property):
         """The number of the call that executed each attempt at a naked resource. The key includes the incarnation,
         because a restored cluster reuses attempt numbers.
         """
+        self._repeats: Counter[str] = Counter()
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         in_this_call: set[str] = set()
+        for name in (each.operation_id for each in call.attempts if resource.spec.guarantee is not Guarantee.FENCED):
+            # A follow-up that a restored log has created again is new to that log, like a resubmitted command.
+            if self._repeats[name] < (repeats := self.ledger.world.reports.repeats(name)):
+                self._repeats[name] = repeats
+                self._effects.pop((call.resource, name), None)
         for attempt in effects_of(call):
             if attempt.operation_id in in_this_call:
                 raise self.broken(f"{attempt.operation_id!r} (index {attempt.index}) took effect twice in {text(call)}")
@@ -189,7 +197,8 @@ class OutcomeRecorded(Property):
         if state is CommandState.SUCCEEDED:
             earlier = self.ledger.world.reports.predecessors(operation.operation_id) if not count else ()
             is_inherited = any((resource.name, name) in self._effects for name in earlier)
-            if not (count or is_inherited) or (count > 1 and not restored):
+            repeats = self.ledger.world.reports.repeats(operation.operation_id) * (guarantee is not Guarantee.FENCED)
+            if not (count or is_inherited) or (count > 1 + repeats and not restored):
                 raise self.broken(what)
         elif state not in _ENDED:
             raise self.broken(f"{what}: it never finished")

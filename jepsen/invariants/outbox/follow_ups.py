@@ -13,6 +13,7 @@ from ....base.levels import LINKED_FOLLOW_UPS_LEVEL, STABLE_IDS_LEVEL
 from ....outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from ....outbox.state.codec import ABANDON, ENQUEUE, PLACE, Abandon, decode
 from ....outbox.state.command_state import CommandState
+from ....outbox.state.follow_up_ids import is_stable_id
 from ....outbox.state.follow_ups import DROPPED
 from ....outbox.state.loss_table import LossStatus, Lost
 from ....outbox.state.on_end import MACHINE, OnEndInLane, is_follow_up_id
@@ -111,6 +112,8 @@ class OneFollowUp(Property):
             if machine.level >= STABLE_IDS_LEVEL and on_end.resource != MACHINE:
                 self._check_stable(operation, own[0])
             self.ledger.world.reports.add(own[0], self.ledger.incarnation)
+            if self.ledger.world.reports.repeats(own[0].id):
+                self.ledger.unknowable.add(own[0].id)
             if machine.level >= LINKED_FOLLOW_UPS_LEVEL:
                 self._endings[own[0].id] = entry.index, operation
         if created:
@@ -120,7 +123,7 @@ class OneFollowUp(Property):
         # Another log may reach the same ending again, and a forced recovery commits its surviving entries again.
         made_by, first = self._ids.setdefault(follow_up.id, (entry, follow_up))
         is_same = (first.command_id, first.state) == (follow_up.command_id, follow_up.state)
-        if made_by != entry and (follow_up.id in self._endings or not is_same):
+        if made_by != entry and (follow_up.id in self._endings or not is_same or not is_stable_id(follow_up.id)):
             raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
         earlier = self._lanes.get(operation.index)
         if earlier == "" and operation.operation_id in self.ledger.redone:

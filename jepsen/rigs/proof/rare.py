@@ -188,6 +188,7 @@ RARE = {
     "an entry that ends many commands creates one follow-up": _ENDINGS,
     "a dead letter that stays dead ends again": _RESTORES,
     "all endings of a command have one id": _ENDINGS,
+    "a restore renames a follow-up": _RESTORES._replace(settings={**_ON_END, "level": 8, "resources": "keyed ledger"}),
     "the last ending has no lane": _ENDINGS,
     "on_end_in_lane is ignored": _NEWEST_ENDINGS,
     "the newest follow-up goes first": _ENDINGS,

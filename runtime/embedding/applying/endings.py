@@ -130,7 +130,7 @@ class _Ending(msgspec.Struct):
 
 
 def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
-    """The follow-up's own id is new each time that its command ends, as it does again after a restore or a redo.
+    """A follow-up for the machine has a new id whenever its command ends, also after a restore or a redo.
 
     A command that is redriven and fails once more has a new ending, so those are counted.
     """

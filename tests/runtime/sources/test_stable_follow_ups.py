@@ -8,6 +8,7 @@ import pytest
 from fencepost import Wait
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.table import SimTable
+from fencepost.outbox.dispatch.policy import DispatchPolicy
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
@@ -137,6 +138,22 @@ def test_doubt_that_no_restore_has_caused_is_reported_without_a_ledger(shop, mon
     monkeypatch.setattr(shop.resources["mail"].inner, "_apply", lambda *_: doubt("no answer"))
     submit(shop, "sent", "mail")
     assert told(shop) == [("credit", "in-doubt")]
+
+
+@pytest.mark.parametrize(("outage_s", "states"), [(0, ["succeeded"]), (30, ["in-doubt"])])
+def test_follow_up_is_not_sent_again_once_its_key_may_have_expired(shop, outage_s, states):
+    cards = shop.resources["cards"]
+    cards.spec = cards.spec._replace(dispatch=DispatchPolicy(horizon_ns=20 * SECOND), key_lifetime_ns=25 * SECOND)
+    redefine(shop, db=OnEnd("cards", "credit"))
+    saved = back_up_while_it_waits(shop, "paid", "db")
+    shop.run_for(outage_s * SECOND)
+    restore(shop, saved, "db")
+    assert ([each.state for each in shop.follow_ups("paid")], told(shop)) == (states, [("credit", "succeeded")])
+    if outage_s:
+        name = shop.follow_ups("paid")[0].operation_id
+        shop.call("command.resolve", id=name, note="checked", **{"as": "failed"})
+        shop.call("command.redrive", id=name, not_applied=True)
+        assert shop.follow_ups("paid")[0].state == "succeeded"
 
 
 def test_each_failure_of_a_command_is_reported_once(shop):
