@@ -38,7 +38,7 @@ class SessionRequest(Request[R]):
         return [lease.scope for number in self.numbers() if (lease := leases.get(lease_key(session, number)))]
 
 
-@method("lease.grant", SCOPE, audited=True, by_scope=True, while_halted=False)
+@method("lease.grant", SCOPE, audited=True, by_scope=True, while_halted=False, while_held=False)
 class GrantLeases(SessionRequest[Reports]):
     """Request leases. Each item is (lease number, scope, TTL, holder, whether to queue if the scope is held)."""
 
@@ -55,7 +55,7 @@ class GrantLeases(SessionRequest[Reports]):
 
 # A renewal writes nothing, but it tells a waiter its token, and promises a holder that the scope is still its own. A
 # halted log cannot promise that, because a newer copy may have given the scope away.
-@method("lease.keep_alive", SCOPE, by_scope=True, while_halted=False)
+@method("lease.keep_alive", SCOPE, by_scope=True, while_halted=False, while_held=False)
 class RenewLeases(SessionRequest[Reports]):
     """Renew leases. Each item is a lease number and the token that the client has for that lease.
 
@@ -78,7 +78,7 @@ class RevokeLeases(SessionRequest[Empty]):
         return self.leases
 
 
-@method("lease.checkpoint", SCOPE, audited=True, by_scope=True, while_halted=False)
+@method("lease.checkpoint", SCOPE, audited=True, by_scope=True, while_halted=False, while_held=False)
 class SaveCheckpoint(SessionRequest[Empty]):
     """Store data for the scope's next holder."""
 

@@ -58,6 +58,8 @@ class Method(NamedTuple):
     A halted log may be given up for a newer copy, and whatever it has acknowledged is then lost. So it takes only the
     changes that withdraw something, and those that an operator needs in order to end the halt.
     """
+    while_held: bool = True
+    """Whether a held cluster serves the method. Its leases would have higher tokens than those of the old cluster."""
     while_stalled: bool = False
     """Whether a leader that applies nothing serves the method, as long as it has missed no change of credentials."""
 

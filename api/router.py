@@ -24,13 +24,19 @@ class CallRouter:
     """Replies once to each call, and labels query results with their consistency and age."""
 
     def __init__(
-        self, reads: LocalReads, owners: Iterable[Any], queries: WorkQueue, halt: Callable[[], Cause | None]
+        self,
+        reads: LocalReads,
+        owners: Iterable[Any],
+        queries: WorkQueue,
+        halt: Callable[[], Cause | None],
+        hold: Callable[[], Cause | None] = lambda: None,
     ) -> None:
         """The handlers are the methods of ``owners`` that are decorated with ``serves``.
 
-        ``halt`` says why the cluster has halted, if this node leads it.
+        ``halt`` says why the cluster has halted, and ``hold`` that it is held, if this node leads it.
         """
         self._halt = halt
+        self._hold = hold
         self._reads = reads
         self._queries = queries
         self.handlers: dict[str, tuple[type[Request[Any]], Callable[..., Any]]] = {
@@ -73,6 +79,8 @@ class CallRouter:
         try:
             if not request.rule().while_halted and (halt := self._halt()):
                 raise Busy(f"the cluster has halted: {halt.message}", next_step="fencepost status")
+            if not method.while_held and (hold := self._hold()):
+                raise Busy(hold.message, next_step=hold.remedy)
             if isinstance(request, Query) and (consistency := request.consistency or method.consistency):
                 request.consistency = consistency
                 self._query(lambda: replace(handler(request), read=self._reads.label(consistency)), reply, consistency)

@@ -35,6 +35,7 @@ cluster = FencepostGroup(
         "redo": ("cluster.losses:redo", "Execute the commands again whose effects a resource has lost."),
         "accept": ("cluster.losses:accept", "Accept that the log or a database has lost data."),
         "allow": ("cluster.drill:allow", "Let a drill use a resource or source."),
+        "release": ("cluster.release:release", "Let a held cluster begin its work."),
         "upgrade": ("cluster.upgrade:upgrade", "Raise the feature level."),
         "recover": ("cluster.recover:recover", "Begin a new incarnation from one node's data."),
     },

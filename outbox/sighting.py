@@ -1,4 +1,4 @@
-"""What a drill can see of a resource or a source without writing to it."""
+"""What a drill or a held cluster can see of a resource or a source without writing to it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class Sighting(NamedTuple):
     address: str = ""
     """Where a target without such a name is, as far as its settings say."""
     user: str = ""
-    """A connection or process of a cluster that is no drill, in words."""
+    """A connection or process of a cluster that is neither a drill nor held, in words."""
     progress: str = ""
     """Changes when a cluster reads a source in the database, or executes commands there."""
     shows_users: bool = False

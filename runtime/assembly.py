@@ -84,6 +84,9 @@ from .embedding.verdicts.operator import MachineCalls
 from .embedding.verdicts.wiring import Verdicts
 from .health import HealthMonitor
 from .history import HistoryKeeper
+from .hold.releasing import ReleaseCalls
+from .hold.rows import HeldRows
+from .hold.state import Hold
 from .instances import InstanceRecorder
 from .loading import Loaded, load
 from .machines import staging_of
@@ -160,6 +163,7 @@ class WiredNode:
             lambda: self.effects.resources,
             lambda: {name: each.connect for name, each in self.sources.sources.copy().items()},
         )
+        self.hold = Hold(directory, self.applier.cluster, self.drill)
         self.effects = EffectsCoordinator(
             node_id=directory.node_id,
             holder=f"{directory.node_id}/{directory.instance_id}/{directory.boot}/{process}",
@@ -174,7 +178,7 @@ class WiredNode:
             clock=self.clock,
             randomness=ports.randomness,
             loop=ports.event_loop,
-            permits=self.drill,
+            permits=self.hold,
         )
         self.effects.redefine(definitions)
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
@@ -230,6 +234,7 @@ class WiredNode:
         # A proposal can truncate a log, so those who may only append to one must use its own methods.
         self.gate = Gate(loop, self.service, self.router, self.lease_machine, OPERATE if ports.records else SUBMIT)
         loop.observe(self.levels)
+        loop.observe(self.hold)
         loop.observe(instances)
         loop.observe(self.gate)
         loop.observe(SnapshotPacer(loop, self.machine, lambda: staging.host.snapshot_bytes if staging else 0))
@@ -276,7 +281,7 @@ class WiredNode:
             nodes=nodes,
             verdicts=verdicts,
             stall_after_ns=settings.stall_after_ns,
-            amend=self.drill.amend,
+            amend=self.hold.amend,
         )
         loop.observe(self.health.progress)
         loop.observe(self.health)
@@ -411,13 +416,14 @@ class WiredNode:
         machine_versions = self.transport.identities.machine_versions
         records = RecordCalls(loop, ports.records, address)
         loop.observe(records)
+        held = HeldRows(lambda: self.sources, rows)
         single = CommandCalls(
-            loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
+            loop, self.machine, lambda: effects.acting, address, self.levels.require, held.find, held.cancel
         )
         many = ManyCalls(single)
         loop.observe(CancelFinisher(loop, self.machine, lambda: effects.acting is not None, many.cancel))
         handlers = (
-            *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.drill)),
+            *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority, permits=self.hold)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
             *(single, many),
@@ -426,6 +432,7 @@ class WiredNode:
             records,
             BindingCalls(effects, rows.require_leader),
             DrillCalls(self.drill, effects, lambda: self.sources, rows.require_leader),
+            ReleaseCalls(lambda: self.sources, rows.require_leader),
             RepairCalls(self._records, rows.require_leader, lambda: self.sources, queries.may_have_been_applied),
             MemberCalls(loop, effects, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
@@ -451,7 +458,7 @@ class WiredNode:
             ),
         )
         reads = LocalReads(loop, address)
-        self.router = CallRouter(reads, handlers, WorkQueue(loop), self._halt)
+        self.router = CallRouter(reads, handlers, WorkQueue(loop), self._halt, self._hold)
         return ClientService(
             loop=loop,
             machine=self.machine,
@@ -469,6 +476,10 @@ class WiredNode:
         if self.sources.may_halt():
             raise NotLeader("this node was elected, but has yet to compare its log with the sources")
         return self.sources.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
+
+    def _hold(self) -> Cause | None:
+        """A follower may not know yet of the release, so it leaves the answer to the leader."""
+        return self.hold.hold if self.loop.raft.leader == self.loop.raft.node_id else None
 
     def _disconnect(self, why: str) -> None:
         self.peers.follow()
@@ -500,6 +511,8 @@ class WiredNode:
         """
         draining, low = self.service.draining, self.log_store.status().low
         keeps_pace, shortage = self.gate.is_current(), self.directory.shortage.advice()
+        if self.hold.hold:
+            resources = {}  # A held cluster activates none, and is ready as soon as it can answer its operator.
         checks = readiness(
             self.loop, resources, draining=draining, keeps_pace=keeps_pace, disk_low=low, shortage=shortage
         )

@@ -40,6 +40,7 @@ class HistoryKeeper:
             has_log=lambda: loop.raft.log.last_index > 0,
             now_ns=loop.now,
             changed=self._changed,
+            is_held=lambda: directory.identity.is_held,
         )
         loop.raft.excluded = bool(self.history.excluded)
         self._note_origin()

@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 from ..resource import Resource
+from ..status import Cause
 
 
 class Permits:
-    """The defaults are for a cluster that is no drill, and may use all of its resources."""
+    """The defaults are for a cluster that is neither a drill nor held, and may use all of its resources."""
+
+    @property
+    def hold(self) -> Cause | None:
+        """Why the cluster must not begin any work. Once this is None, it stays so."""
+        return None
 
     async def admit(self, name: str, resource: Resource) -> None:
         """Raises a ``FencepostError`` if the resource must not be opened. Runs on the effects loop."""

@@ -85,6 +85,7 @@ class Leadership(Protocol):
 
     token: FencingToken
     authority: Authority
+    hold: Cause | None
 
     def check_may_end(self, resource: str) -> None: ...
 

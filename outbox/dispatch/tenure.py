@@ -29,6 +29,7 @@ from ..state.codec import (
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
 from ..state.transitions import AttemptVerdict
+from ..status import Cause
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .barrier import NoOpBarrier
@@ -54,6 +55,8 @@ class Tenure:
         self.token = authority.token
         self.recovered = False
         """Whether this node has applied everything that earlier leaders committed."""
+        self.hold: Cause | None = None
+        """Set while the cluster is held. Operators are answered, but nothing is claimed, executed or expired."""
         self._context = context
         context.unanswered.clear()
         context.gate_closed = None
@@ -124,6 +127,7 @@ class Tenure:
             # The earlier incarnation may have executed the waiting follow-ups too. They can be marked as possibly
             # applied only once they have a log index, so wait for that.
             return
+        self.hold = self._context.permits.hold
         self.record_definitions()
         self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch, self._stopping)
         if self.token.incarnation == FIRST_INCARNATION:
@@ -135,13 +139,15 @@ class Tenure:
 
     def _before_cancel(self, command: CommandRecord) -> None:
         """After a restore, a state machine's cancellation can come before the scan that marks the commands."""
-        if self._unrecorded is None:
-            UnrecordedAttempts(self._context, self.token, lambda _: None, self._stopping).mark_if_inherited(command)
-        else:
+        if self._unrecorded is not None:
             self._unrecorded.before_cancel(command)
+        if self._unrecorded is None or self.hold:
+            UnrecordedAttempts(self._context, self.token, lambda _: None, self._stopping).mark_if_inherited(command)
 
     def _scan_inherited(self, unrecorded: UnrecordedAttempts) -> Scan:
-        yield from unrecorded.scan()
+        if not self.hold:
+            yield from unrecorded.scan_unfinished()
+        yield from unrecorded.scan_dead()
         if not self.recovered:
             self.record_definitions()  # A reload may have finished during the scan.
             self._begin_acting()
@@ -156,7 +162,7 @@ class Tenure:
 
     def _follow_gate(self, *, first: bool = False) -> None:
         """Claim the resources, unless the gate is closed."""
-        closed = self._context.gate.why_closed(self.token)
+        closed = self.hold or self._context.gate.why_closed(self.token)
         if first or closed != self._context.gate_closed:
             self._context.gate_closed = closed
             self._block_or_unblock()
@@ -269,7 +275,7 @@ class Tenure:
     def prepare_to_cancel(self, command: CommandRecord) -> None:
         """Call this before proposing an entry that cancels or changes the command. See the dispatcher's method."""
         if self._unrecorded is not None:
-            self._unrecorded.before_cancel(command)
+            self._before_cancel(command)
         self._stopping(command)
 
     def _stopping(self, command: CommandRecord) -> None:
@@ -336,6 +342,10 @@ class Tenure:
 
     def pump(self) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
+        if self.hold and self.recovered and not self._context.permits.hold:
+            # The earlier incarnation may have run until the release, and executed what has come due during the hold.
+            # So the unfinished commands are taken over only now.
+            self.hold, self.recovered, self._unrecorded = None, False, None
         if self._unrecorded is not None:
             self._unrecorded.pump()
         else:

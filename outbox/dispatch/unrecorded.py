@@ -78,7 +78,7 @@ class UnrecordedAttempts:
         loop = self._context.node_loop
         return loop.cluster_time_ns() + loop.time_uncertainty_ns()
 
-    def scan(self) -> Scan:
+    def scan_unfinished(self) -> Scan:
         """Mark the commands that an earlier incarnation may have executed. Pass others with a deadline
         to ``released``.
         """
@@ -93,6 +93,10 @@ class UnrecordedAttempts:
             yield len(part)
         for resource, commands in marked.items():
             _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=commands)
+
+    def scan_dead(self) -> Scan:
+        """Mark the dead letters, which an earlier incarnation may have redriven."""
+        machine, start = self._context.machine, self._start
         for part in in_slices(chain(*map(dict.values, machine.dead.values())) if start.term else ()):
             self._unmarkable |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
             self.pump()

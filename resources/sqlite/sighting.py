@@ -14,12 +14,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...base.drills import DRILL_ORIGIN
+from ...base.holds import HOLD_ORIGIN
 from ...outbox.sighting import Sighting
 from ..common.errors import misconfigured
 
 _FLOCK = struct.Struct("hhqqi4x")
 _SHARED_RANGE = (0x40000002, 510)
 """The bytes that SQLite locks for a reader."""
+_UNKNOWN = "a process of another user or container that has the file open, and may be a node"
+_RELEASED = b"\xa8released\xc3"
+"""How an identity file says that its hold has ended."""
 _descriptors: dict[tuple[int, int], int] = {}
 """These are never closed, because closing one would release the locks of this process's own connections."""
 
@@ -39,7 +43,8 @@ def sight(name: str, path: Path, *, watch: bool) -> Sighting:
     except OSError as error:
         raise misconfigured(name, f"{path} cannot be read: {error.strerror}", "copy the database there") from error
     holders = {*([] if lock == fcntl.F_UNLCK else [pid]), *_holders(status.st_ino)}
-    return seen._replace(user=next(filter(None, map(_as_user, sorted(holders))), ""), shows_users=True)
+    user = min(filter(None, map(_as_user, sorted(holders))), key=_UNKNOWN.__eq__, default="")
+    return seen._replace(user=user, shows_users=user != _UNKNOWN)
 
 
 def _holders(inode: int) -> list[int]:
@@ -51,14 +56,29 @@ def _holders(inode: int) -> list[int]:
 
 
 def _as_user(pid: int) -> str:
-    """Empty if the process runs no node, like a web server's worker or a shell, or only that of a drill."""
+    """Empty if the process runs no node, like a web server's worker or a shell, or only a drill or a held one."""
     try:
         for descriptor in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(FileNotFoundError):
                 opened = descriptor.readlink()
                 identity = Path(f"/proc/{pid}/root{opened.parent}/identity")
-                if opened.name == "lock" and DRILL_ORIGIN.encode() not in identity.read_bytes():
+                if opened.name == "lock" and _is_living(identity.read_bytes()):
                     return f"process {pid}, which runs the node of {opened.parent}"
     except OSError:
-        return "a process of another user or container that has the file open, and may be a node"
+        return "" if _has_ended(pid) else _UNKNOWN
     return ""
+
+
+def _is_living(identity: bytes) -> bool:
+    is_held = HOLD_ORIGIN.encode() in identity and _RELEASED not in identity
+    return not is_held and DRILL_ORIGIN.encode() not in identity
+
+
+def _has_ended(pid: int) -> bool:
+    """A process of another container has no positive id here."""
+    try:
+        if pid > 0:
+            os.kill(pid, 0)  # The signal 0 is not sent, and only asks whether the process exists.
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False

@@ -13,7 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ...base.drills import is_drill
 from ...base.errors import ConfigurationError, DirectoryEmpty, DirectoryLocked, FencepostError
 from ...base.forks import PerProcess
 from ...base.logs import get_logger
@@ -87,7 +86,7 @@ class SingleNode:
         """The revision of the outbox that the node was last given."""
         self._create_tables = create
         self._created: set[str] = set()
-        """The sources of a drill whose tables were created, which waits until they are allowed."""
+        """The sources whose tables were created. A drill waits for its permits, and a held cluster for its release."""
         self._runtime: Runtime | None = None
         # The node has a thread of its own, so that a request or handler that blocks cannot stall it.
         self._thread = PerProcess(lambda: LoopThread("fencepost-node"), lambda _: self._forked())
@@ -177,7 +176,7 @@ class SingleNode:
             source.connector(os.environ)
         await self._take_over()
         # The other process may not have got that far.
-        if self.node is None and self._create_tables and not _holds_drill(self._data_dir):
+        if self.node is None and self._create_tables and not _has_waiting_cluster(self._data_dir):
             for source in sources:
                 await create_table(source)
         self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
@@ -228,16 +227,20 @@ class SingleNode:
         if self.node is not None and self._taken_in != (revision := self._outbox._revision):
             server = self.node._started.server
             for name, source in self._outbox._source_settings().items():
-                if self._create_tables and name not in server.configuration.sources and not server.drill.is_on:
+                is_new = name not in server.configuration.sources
+                if self._create_tables and is_new and not server.directory.identity.needs_permission:
+                    self._created.add(name)
                     with suppress(FencepostError):  # The reload or the relay reports it, and other work goes on.
                         await create_table(source)
             await server.reloader.extend(self._outbox._add_to)
             self._taken_in = revision
 
     async def _create_allowed_tables(self, node: Node[Any, Any]) -> None:
-        if self._create_tables and (drill := node._started.server.drill).is_on:
+        server = node._started.server
+        is_released = server.directory.identity.released
+        if self._create_tables and (server.drill.is_on or is_released):
             for name, source in self._outbox._source_settings().items():
-                if name not in self._created and drill.is_confirmed(Part("source", name)):
+                if name not in self._created and (is_released or server.drill.is_confirmed(Part("source", name))):
                     self._created.add(name)
                     with suppress(FencepostError):  # The relay reports it, and other work goes on.
                         await create_table(source)
@@ -249,14 +252,15 @@ class SingleNode:
         elif self._founded:  # A new cluster would look healthy, without the commands of the old one.
             raise DirectoryEmpty(
                 f"{self._data_dir} was deleted or moved while the application ran",
-                next_step="put it back, or restore a backup into it with fencepost snapshot restore",
+                next_step="put it back, or restore a backup into it with fencepost snapshot restore --hold",
             )
         with suppress(DirectoryLocked):
             owners = {}
             with ensure_identity(self._data_dir, self._new) as identity:
-                for name, source in () if is_drill(identity.origin) else self._outbox._source_settings().items():
+                for name, source in () if identity.needs_permission else self._outbox._source_settings().items():
                     if self._create_tables:
                         await create_table(source)
+                        self._created.add(name)
                     owners[name] = await check_owner(source, identity, self._data_dir)
             self._founded = True
             settings = self._settings(cluster_id=identity.cluster_id, node_id=identity.node_id)
@@ -281,11 +285,11 @@ class SingleNode:
             check_claim(name, state, own, self._data_dir, raft.log.last_time_ns)
 
 
-def _holds_drill(data_dir: Path) -> bool:
+def _has_waiting_cluster(data_dir: Path) -> bool:
     """A directory that is still being restored may become one."""
     if (data_dir / RESTORING).exists():
         return True
-    return (data_dir / IDENTITY).exists() and is_drill(read_identity(RealDisk(), data_dir).origin)
+    return (data_dir / IDENTITY).exists() and read_identity(RealDisk(), data_dir).needs_permission
 
 
 def _done() -> Future[None]:

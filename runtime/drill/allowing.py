@@ -30,7 +30,7 @@ _LOG = get_logger("fencepost")
 
 WATCH_S = 3.0
 """How long a database is watched. PostgreSQL updates its statistics every second, and an election may intervene."""
-_PAUSE_S = 0.25
+PAUSE_S = 0.25
 _SERVERS = "drill servers"
 """The key under which the servers of the backup are kept, because the drill's own claims overwrite their records."""
 
@@ -144,25 +144,26 @@ class DrillCalls:
 
 
 async def _watch_resource(part: Part, resource: Resource) -> Sighting:
-    return await _watch(part, partial(capabilities(resource)._sight, watch=True))
+    return await watch(part, partial(capabilities(resource)._sight, watch=True))
 
 
 async def _watch_source(part: Part, source: Source) -> Sighting:
     table = source.connect()
     try:
         with as_source(part.name):
-            return await _watch(part, partial(table.sight, watch=True))
+            return await watch(part, partial(table.sight, watch=True))
     finally:
         await table.close()
 
 
-async def _watch(part: Part, sight: Callable[[], Awaitable[Sighting]]) -> Sighting:
+async def watch(part: Part, sight: Callable[[], Awaitable[Sighting]]) -> Sighting:
+    """Look again and again, until a user shows or the time is up."""
     time = asyncio.get_running_loop().time
     async with bounded(WATCH_S + ANSWER_TIMEOUT_S, str(part)):
         first = last = await sight()
         until = time() + WATCH_S
         while last.database and not last.user and time() < until:
-            await asyncio.sleep(_PAUSE_S)
+            await asyncio.sleep(PAUSE_S)
             last = await sight()
             if last.database != first.database:
                 raise ResourceUnavailable("it leads to several databases", next_step="give it the address of one")

@@ -51,6 +51,8 @@ class Targets:
 
     def _probe(self, now: int) -> None:
         effects, sources = self._effects, self._sources
+        if effects.permits.hold:
+            return  # No leader would use the targets, and the check before the release would notice these reads.
         # A resource may be usable only after its `before_activation` hook, which must not run on a follower.
         probes = {
             f"resource {name}": partial(effects.runtime.run, partial(self._ask_resource, name, each.resource))

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ...api.status import RefusedRow, SourceStatus
-from ...base.errors import Busy
+from ...base.errors import Busy, WrongState
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...base.values import encodable
@@ -122,7 +122,7 @@ class SourceCoordinator(LoopObserver):
             self._tenure = tenure
             self._cancellations.clear()
             self._gate.cleared_ns, self._gate.late_source = 0, ""
-        if tenure is None:
+        if tenure is None or tenure.hold:
             return
         if reloads != self._reloads_seen:
             self._reloads_seen = reloads
@@ -190,6 +190,9 @@ class SourceCoordinator(LoopObserver):
 
     def has_address(self, name: str, since_ns: int) -> bool:
         return self.is_current(name, since_ns) and bool(self.relay(name).address.latest.server)
+
+    def has_delivered(self, name: str) -> bool:
+        return name in self._cancellations and bool(self._cancellations[name].read_ns)
 
     def is_unavailable(self, name: str) -> bool:
         return name in self._running and self.relay(name).progress.state == "unavailable"
@@ -262,6 +265,8 @@ class SourceCoordinator(LoopObserver):
                         await asyncio.sleep(LAST_STAMP_S / 100)
 
     def relay(self, name: str) -> Relay:
+        if self._tenure and (hold := self._tenure.hold):
+            raise WrongState(f"source {name!r} is not read, because {hold.message}", next_step=hold.remedy)
         if name not in self._running:
             raise Busy(f"source {name!r} is not being relayed: nothing was done", next_step="retry")
         return self._running[name][0]
@@ -275,6 +280,8 @@ class SourceCoordinator(LoopObserver):
     def _status(self, name: str, source: Source) -> SourceStatus:
         _, health = self._running.get(name, (None, None))
         idle_state = "follower" if self._effects.token is None else "waiting"
+        if idle_state == "waiting" and self.records.directory.identity.is_held:
+            idle_state = "held"
         progress = health.progress if health else RelayProgress(idle_state)
         survey = progress.survey
         return SourceStatus(

@@ -25,6 +25,12 @@ from .table import BATCH_ROWS, CANCELLED, NOT_DELETED, Kept, Skipped, Table, run
 _LOG = get_logger("fencepost.sources")
 
 
+def endings_after(since: int) -> int:
+    """The serial after which the endings follow that were stored since the stamp ``since`` was issued."""
+    # While serials are ahead of cluster time, an ending's serial follows the stored stamp, which may be older.
+    return max(since - SECOND // 1000, 0)
+
+
 class KeptRows:
     def __init__(
         self,
@@ -87,8 +93,7 @@ class KeptRows:
 
     async def _read_endings(self, table: Table, since: int, *, plain: bool) -> None:
         """Pass on the endings that were stored after the stamp ``since`` was issued."""
-        # While serials are ahead of cluster time, an ending's serial follows the stored stamp, which may be older.
-        after = max(since - SECOND // 1000, 0)
+        after = endings_after(since)
         while page := await table.endings(after):
             after, endings = page[-1][0], [each for _, text in page for each in decode(text, plain=plain)]
             for first in range(0, len(endings), BATCH_ROWS):

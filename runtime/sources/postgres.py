@@ -124,6 +124,10 @@ _BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, l
 _FITS = f"total - octet_length(payload) < {BATCH_BYTES}"
 _ROWS_OF = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE
     ORDER BY id LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS}"""
+_UNREFUSED = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $1::bigint AND error IS NULL
+    ORDER BY id LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS}"""
+_READS = """SELECT seq_scan + coalesce(idx_scan, 0) FROM pg_catalog.pg_stat_user_tables
+    WHERE relid = to_regclass('fencepost_source') AND current_setting('track_counts')::boolean"""
 _FINGERPRINT = f"{_FILES} + extract(epoch FROM pg_postmaster_start_time())::bigint"
 """Changes when the table or a partition is replaced, and when the server restarts."""
 
@@ -264,6 +268,9 @@ class PostgresTable:
     async def sight(self, *, watch: bool) -> Sighting:
         return (await sight(self._connection, watch=watch))._replace(shows_users=True)
 
+    async def reads(self) -> int | None:
+        return next((count for (count,) in await self._connection.fetch(_READS)), None)
+
     async def owner(self) -> Owner | None:
         return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)
 
@@ -282,6 +289,19 @@ class PostgresTable:
     async def state(self) -> SourceState:
         async with self._connection.transaction() as session:
             return await self._state(session)
+
+    async def look(self) -> SourceState:
+        state = await self.state()
+        self._has_endings = state.can_keep_endings
+        return state
+
+    async def unrefused(self, after: int) -> list[Row]:
+        return await self._rows(_UNREFUSED, after)
+
+    async def _rows(self, query: str, *parameters: object) -> list[Row]:
+        [(migrated,)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}")
+        found = await self._connection.fetch(_read(await self._connection.text_format(), migrated, query), *parameters)
+        return sorted(starmap(Row, await self._connection.decode(found)))
 
     async def _state(self, session: Session, lock: str = "") -> SourceState:
         await check_tables(session, self._name, self._connection.place)
@@ -454,10 +474,7 @@ class PostgresTable:
 
     async def rows_of(self, owner: Owner, operation_ids: Collection[str], after: int = FIRST_ID) -> list[Row]:
         self._owner = owner
-        [(migrated,)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}")
-        query = _read(await self._connection.text_format(), migrated, _ROWS_OF)
-        found = await self._connection.fetch(query, _json(await self._connection.storable(operation_ids)), after)
-        return sorted(starmap(Row, await self._connection.decode(found)))
+        return await self._rows(_ROWS_OF, _json(await self._connection.storable(operation_ids)), after)
 
     async def close(self) -> None:
         await self._connection.close()

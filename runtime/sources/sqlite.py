@@ -139,6 +139,7 @@ _RETRY_REFUSED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {RETRIED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
 _CANCELLATIONS = f"SELECT id, operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
 _ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
+_UNREFUSED = "FROM fencepost_outbox WHERE id > ? AND error IS NULL ORDER BY id"
 _CREATED_BY_ID = f"""SELECT id, operation_id, {_CREATED} FROM fencepost_outbox
     WHERE id IN (SELECT value FROM json_each(?))"""
 _LISTED = "WHERE id IN (SELECT value FROM json_each(?))"
@@ -183,6 +184,11 @@ class _Connection(SqliteConnection):
     def _make_tables(self, connection: sqlite3.Connection) -> None:
         """Create nothing: unlike a resource, a source needs no table of applied commands."""
         connection.text_factory = decode_text
+
+
+class _ReadingConnection(_Connection):
+    def _write_ahead(self, connection: sqlite3.Connection) -> None:
+        """Leave the journal mode as it is, because a change is written to the file."""
 
 
 class SqliteTable:
@@ -238,6 +244,9 @@ class SqliteTable:
     async def sight(self, *, watch: bool) -> Sighting:
         return await asyncio.wrap_future(self._thread.submit(sight, self._name, self._path, watch=watch))
 
+    async def reads(self) -> int | None:
+        return None
+
     async def owner(self) -> Owner | None:
         found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)
         return Owner(*found) if found else None
@@ -259,6 +268,22 @@ class SqliteTable:
 
     async def state(self) -> SourceState:
         return await self._transact(self._state, write=False)
+
+    async def look(self) -> SourceState:
+        await asyncio.wrap_future(self._thread.submit(self._connection.drop))
+        self._connection = _ReadingConnection(
+            self._name, self._path, schema="", busy_timeout_ms=_CREATE_TIMEOUT_MS, foreign_keys=True
+        )
+        state = await self.state()
+        self._has_endings = state.can_keep_endings
+        return state
+
+    async def unrefused(self, after: int) -> list[Row]:
+        def work(database: sqlite3.Connection) -> list[Row]:
+            select = _SELECT_ADDED if _is_migrated(database) else _SELECT
+            return self._batch(database.execute(f"{select} {_UNREFUSED}", (after,)))[0]
+
+        return await self._transact(work, write=False)
 
     def _check(self, database: sqlite3.Connection) -> None:
         owner, stamp, *_ = _state(database)

@@ -304,7 +304,10 @@ class Table(Protocol):
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
 
     async def sight(self, *, watch: bool) -> Sighting:
-        """Which database this is, and with ``watch`` who uses it. Writes nothing. Only a drill calls this, first."""
+        """Which database this is, and with ``watch`` who uses it. Writes nothing. A drill calls this first."""
+
+    async def reads(self) -> int | None:
+        """How often anybody has read the table's claim, as a relay does at every poll. None if that is not counted."""
 
     async def owner(self) -> Owner | None:
         """The leader that claimed the table last, if any."""
@@ -314,6 +317,12 @@ class Table(Protocol):
 
     async def state(self) -> SourceState:
         """Read the table's owner and stamp. Works without calling :meth:`claim` first."""
+
+    async def look(self) -> SourceState:
+        """Like :meth:`state`, for a held cluster, which only reads. :meth:`endings` then works without a claim."""
+
+    async def unrefused(self, after: int) -> list[Row]:
+        """Scan for the next batch of rows that have no error, after the row ``after``. Works without a claim."""
 
     async def claim(self, owner: Owner, effects: Collection[str], compared: SourceState | None = None) -> None:
         """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown.

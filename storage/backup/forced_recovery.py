@@ -18,12 +18,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import astuple
 
 from ...base.drills import DRILL_ORIGIN, is_drill
 from ...base.errors import ConfigurationError, StorageError
+from ...base.holds import HOLD_ORIGIN
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, decode_configuration, encode_configuration
 from ...raft.core.entry import Entry, EntryKind, HardState, Snapshot
@@ -39,6 +40,9 @@ from ..snapshots.store import FileSnapshotStore, check_log_follows
 from ..statefiles import decode_state, read_optional, write_state
 
 _log = get_logger("fencepost.storage")
+
+_HOLD_VERSION = 2
+"""The format of a plan with a hold. Older releases refuse it, because they would complete it without the hold."""
 
 
 class RecoveryPlan(NamedTuple):
@@ -58,6 +62,8 @@ class RecoveryPlan(NamedTuple):
     """The configuration before the recovery."""
     resumed: bool
     """An earlier run was interrupted; this one completes it."""
+    hold: bool = False
+    """Whether the recovered cluster is held. A cluster that is held already stays so, and a drill stays a drill."""
 
 
 class Recovering(NamedTuple):
@@ -66,20 +72,25 @@ class Recovering(NamedTuple):
     incarnation: int
     entry: Entry
     """The configuration entry to append."""
+    hold: bool = False
 
-    def body(self) -> dict[str, Any]:
-        return {"incarnation": self.incarnation, "entry": list(astuple(self.entry))}
+    def write(self, disk: Disk, root: Path) -> None:
+        body = {"incarnation": self.incarnation, "entry": list(astuple(self.entry))}
+        if self.hold:
+            write_state(disk, root / RECOVERING, RECOVERING, {**body, "hold": True}, _HOLD_VERSION)
+        else:
+            write_state(disk, root / RECOVERING, RECOVERING, body)
 
     @classmethod
     def read(cls, disk: Disk, root: Path) -> Recovering | None:
         path = root / RECOVERING
         if (data := read_optional(disk, path)) is None:
             return None
-        body = decode_state(path, RECOVERING, data)
+        body = decode_state(path, RECOVERING, data, _HOLD_VERSION)
         try:
             entry = Entry(*body["entry"])
             decode_configuration(entry.data)
-            return cls(int(body["incarnation"]), entry)
+            return cls(int(body["incarnation"]), entry, bool(body.get("hold")))
         except (KeyError, TypeError, ValueError) as error:
             raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
 
@@ -92,7 +103,9 @@ def recovered_configuration(node_id: str, learners: Mapping[str, str], retired: 
     return Configuration((node_id,), learners=tuple(sorted(others)), retired=kept, addresses=addresses)
 
 
-def preview_recovery(path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0) -> RecoveryPlan:
+def preview_recovery(
+    path: str | os.PathLike[str], disk: Disk | None = None, *, incarnation: int = 0, hold: bool = False
+) -> RecoveryPlan:
     """Preview :func:`force_recovery` without locking or writing.
 
     Raises ConfigurationError for an ``incarnation`` that is not higher, DirectoryMismatch, StorageCorrupt,
@@ -114,8 +127,9 @@ def preview_recovery(path: str | os.PathLike[str], disk: Disk | None = None, *, 
     raised = underway.incarnation if underway else incarnation or identity.incarnation + 1
     if underway is None and raised <= identity.incarnation:
         raise ConfigurationError(f"incarnation {raised} is not above that of the directory, {identity.incarnation}")
+    hold = (hold or identity.is_held or bool(underway and underway.hold)) and not is_drill(identity.origin)
     return RecoveryPlan(
-        identity, raised, log.hard_state, commit_index, *last, configuration, resumed=underway is not None
+        identity, raised, log.hard_state, commit_index, *last, configuration, resumed=underway is not None, hold=hold
     )
 
 
@@ -142,6 +156,7 @@ def force_recovery(
     configure: Callable[[RecoveryPlan], Configuration],
     *,
     incarnation: int = 0,
+    hold: bool = False,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
 ) -> RecoveryPlan:
@@ -165,18 +180,18 @@ def force_recovery(
         reserve_bytes=0,  # The node creates the reserve file at its next start.
     )
     try:
-        plan = preview_recovery(root, disk, incarnation=incarnation)
+        plan = preview_recovery(root, disk, incarnation=incarnation, hold=hold)
         underway = Recovering.read(disk, root)
         if underway is None:
             underway = _begin(directory, plan, configure(plan))
         if identity.incarnation < underway.incarnation:
             _append(directory, underway.entry)
             write_state(disk, root / INSTANCES, INSTANCES, {})
-            voters = decode_configuration(underway.entry.data).voters
-            origin = f"{RECOVERY_ORIGIN}{identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
-            origin = DRILL_ORIGIN + origin if is_drill(identity.origin) else origin
-            raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin, excluded="")
-            write_identity(disk, root / IDENTITY, raised)
+        voters = decode_configuration(underway.entry.data).voters
+        origin = DRILL_ORIGIN if is_drill(identity.origin) else HOLD_ORIGIN if plan.hold else ""
+        origin += f"{RECOVERY_ORIGIN}{identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
+        raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin)
+        write_identity(disk, root / IDENTITY, raised._replace(excluded="", released=False))
         _finish(disk, root)
     finally:
         directory.close()
@@ -189,8 +204,8 @@ def _begin(directory: DataDirectory, plan: RecoveryPlan, configuration: Configur
     time_ns = plan.last_time_ns  # One machine's clock must not move cluster time.
     data = encode_configuration(configuration)
     entry = Entry(plan.last_index + 1, term, int(EntryKind.CONFIGURATION), time_ns, data)
-    underway = Recovering(plan.incarnation, entry)
-    write_state(directory.disk, directory.path / RECOVERING, RECOVERING, underway.body())
+    underway = Recovering(plan.incarnation, entry, plan.hold)
+    underway.write(directory.disk, directory.path)
     return underway
 
 

@@ -23,6 +23,7 @@ import google_crc32c
 
 from ...base.drills import DRILL_ORIGIN
 from ...base.errors import ConfigurationError, DirectoryOccupied
+from ...base.holds import HOLD_ORIGIN
 from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, ConfigurationInvalid, check_configuration, leave_joint
 from ...raft.core.entry import Snapshot
@@ -119,6 +120,7 @@ def restore_directory(
     incarnation: int,
     read_state: Callable[[Iterator[bytes]], object],
     drill: bool = False,
+    hold: bool = False,
     disk: Disk | None = None,
     entropy: Callable[[int], bytes] = os.urandom,
 ) -> Restored:
@@ -142,7 +144,7 @@ def restore_directory(
             cluster_id=file.label.cluster_id,
             incarnation=incarnation,
             node_id=node_id,
-            origin=(DRILL_ORIGIN if drill else "") + _origin(file.label),
+            origin=(DRILL_ORIGIN if drill else HOLD_ORIGIN if hold else "") + _origin(file.label),
             read_state=read_state,
             source=file.path,
         )

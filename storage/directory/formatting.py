@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from ...base.drills import is_drill
 from ...base.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
+from ...base.holds import began_with_hold
 from ...base.levels import FIRST_LEVEL
 from ...base.logs import get_logger
 from ...raft.core.level import FIRST_VERSIONS, check_supported
@@ -32,6 +33,8 @@ IDENTITY = "identity"
 IDENTITY_FORMAT = 2
 DRILL_FORMAT = 3
 """The fields of format 2. Versions that would use a drill's resources without permission refuse this number."""
+HOLD_FORMAT = 4
+"""The same for a cluster that is held. Once it is released, the file has format 2 again."""
 FORMATTING = "identity.new"
 RESTORING = "identity.restoring"
 """Marks an unfinished restore."""
@@ -64,6 +67,17 @@ class Identity(NamedTuple):
     """Why the node takes no part in the cluster; empty if it does."""
     machine_version: int = 1
     """The highest version of an application's state machine that the node has applied."""
+    released: bool = False
+    """Whether the node has applied the release of the hold that ``origin`` names."""
+
+    @property
+    def is_held(self) -> bool:
+        return not self.released and began_with_hold(self.origin)
+
+    @property
+    def needs_permission(self) -> bool:
+        """Whether the cluster may touch a source only on an operator's word."""
+        return self.is_held or is_drill(self.origin)
 
     @property
     def owner(self) -> Owner:
@@ -72,11 +86,12 @@ class Identity(NamedTuple):
 
 def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     """Above level 1 the file has format 2, so that versions without feature levels refuse the directory."""
-    body = {name: value for name, value in identity._asdict().items() if value or name not in ("origin", "excluded")}
+    optional = ("origin", "excluded", "released")
+    body = {name: value for name, value in identity._asdict().items() if value or name not in optional}
     if identity.machine_version == 1:
         del body["machine_version"]
-    version = DRILL_FORMAT if is_drill(identity.origin) else IDENTITY_FORMAT
-    if identity.level == FIRST_LEVEL and version != DRILL_FORMAT:
+    version = DRILL_FORMAT if is_drill(identity.origin) else HOLD_FORMAT if identity.is_held else IDENTITY_FORMAT
+    if identity.level == FIRST_LEVEL and version == IDENTITY_FORMAT:
         del body["level"]
         write_state(disk, path, IDENTITY, body)
     else:
@@ -93,7 +108,7 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             f"{path.parent} is not a fencepost data directory: it has no file named {path.name}",
             next_step="check the path",
         )
-    body = decode_state(path, IDENTITY, data, DRILL_FORMAT)
+    body = decode_state(path, IDENTITY, data, HOLD_FORMAT)
     try:
         level = int(body.get("level", 1))
         check_supported(level, body.get("needs", ""), str(path.parent))
@@ -110,6 +125,7 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             origin=require_string(body.get("origin", "")),
             excluded=require_string(body.get("excluded", "")),
             machine_version=int(body.get("machine_version", 1)),
+            released=bool(body.get("released")),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error
@@ -140,13 +156,13 @@ def refuse_unfinished(disk: Disk, root: Path) -> None:
     if RECOVERING in names:
         raise DirectoryUnfinished(
             f"a forced recovery of {root} was interrupted",
-            next_step=f"run it again to resume:  fencepost cluster recover --unsafe --data-dir {root}",
+            next_step=f"run it again to resume:  fencepost cluster recover --unsafe --data-dir {root} --hold",
         )
     if RESTORING in names and IDENTITY not in names:
         raise DirectoryUnfinished(
             f"a restore into {root} was interrupted",
             next_step="if it was an import, repeat that; otherwise "
-            f"run it again with the same options:  fencepost snapshot restore FILE {root}",
+            f"run it again with the same options:  fencepost snapshot restore FILE {root} --hold",
         )
 
 

@@ -212,6 +212,10 @@ class DataDirectory:
         """Durably record these fields of the identity. Raises StorageError."""
         self._rewrite(self.identity._replace(origin=origin, excluded=excluded))
 
+    def record_release(self) -> None:
+        """Durably record that the cluster is no longer held. Raises StorageError."""
+        self._rewrite(self.identity._replace(released=True))
+
     def _rewrite(self, identity: Identity) -> None:
         self.reserve.retry_if_full(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
         self.identity = identity

@@ -146,6 +146,12 @@ class PeerIdentities:
                 f"this is a drill, and the version of node {peer.node_id} would use its resources without permission",
                 next_step=f"upgrade {peer.node_id}",
             )
+        # An older node can have this origin only from a member that has been released, and this node is behind then.
+        if self.history.is_held() and not peer.holds and peer.origin != own:
+            raise HandshakeRefused(
+                f"this cluster is held, and the version of node {peer.node_id} would execute its commands",
+                next_step=f"upgrade {peer.node_id}",
+            )
         self._check_process(peer.node_id, peer.instance_id, peer.boot, peer.process, dialled=dialled)
         self._check_level(peer)
         self.history.adopt_origin(peer.node_id, peer.origin, dialled=dialled)

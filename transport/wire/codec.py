@@ -129,6 +129,8 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the sender, if it is a founder, gives up when it meets an older cluster (founders.py)."""
     forwarding_port: int = 0
     """The number of a peer's peer port, if it takes forwarded requests there. Up to 0.7.0, peers do not."""
+    holds: bool = False
+    """Whether a peer knows what a held cluster may not do."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.
@@ -164,6 +166,7 @@ class Welcome(msgspec.Struct, frozen=True):
     drills: bool = False
     program: bytes = b""
     forwarding_port: int = 0
+    holds: bool = False
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

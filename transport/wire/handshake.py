@@ -118,6 +118,7 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         clocks=True,
         reports=True,
         drills=True,
+        holds=True,
         peer_address=local.peer_address,
         level=level,
         level_needs=FIRST_VERSIONS[level],

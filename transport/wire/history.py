@@ -85,6 +85,7 @@ class History:
         has_log: Callable[[], bool] = lambda: True,
         now_ns: Callable[[], int] = lambda: 0,
         changed: Callable[[bool], None] = lambda disconnect: None,
+        is_held: Callable[[], bool] = lambda: False,
     ) -> None:
         self._node_id = node_id
         self.origin = origin
@@ -101,6 +102,7 @@ class History:
         self._has_log = has_log
         self._now_ns = now_ns
         self._changed = changed
+        self.is_held = is_held
         self._conflicts: dict[str, str] = {}
         self._rivals: dict[str, tuple[str, int]] = {}
         """For each node of a second cluster: the reason, and when that node last dialled this one."""

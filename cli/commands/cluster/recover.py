@@ -12,14 +12,16 @@ import click
 
 from ....api.members import Membership
 from ....api.method import to_wire
+from ....base.drills import is_drill
 from ....raft.core.configuration import Configuration
 from ....storage.backup.forced_recovery import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
 from ....storage.directory.formatting import IDENTITY
-from ...app import PATH, Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
+from ...app import PATH, Session, UsageProblem, at_terminal, confirm, dry_run_option, subcommand, yes_option
 from ...offline import MEMBERS, members_text, surviving_outbox
 from ...output import Column, Columns
 from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import incarnation_option
+from .holding import WITHOUT_HOLD, hold_option, until_release
 from .init import parse_nodes
 
 _LOST_WORK = (
@@ -35,7 +37,7 @@ _LOST_WORK = (
 @subcommand(
     examples=(
         "fencepost cluster recover --unsafe --data-dir n1 --dry-run",
-        "fencepost cluster recover --unsafe --data-dir n1 --yes",
+        "fencepost cluster recover --unsafe --data-dir n1 --hold --yes",
     ),
     help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost, "
     "or when status asks for a new incarnation. "
@@ -53,13 +55,21 @@ _LOST_WORK = (
     help="This node's address, and nodes to add as learners with empty directories. Default: this node alone.",
 )
 @incarnation_option
+@hold_option
 @dry_run_option
 @yes_option
 def recover(
-    session: Session, unsafe: bool, data_dir: Path, nodes: str | None, incarnation: int | None, dry_run: bool, yes: bool
+    session: Session,
+    unsafe: bool,
+    data_dir: Path,
+    nodes: str | None,
+    incarnation: int | None,
+    hold: bool,
+    dry_run: bool,
+    yes: bool,
 ) -> None:
     session.log_to_stderr("warning")
-    again = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(data_dir))}"
+    again = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(data_dir))} --hold"
     if not unsafe:
         raise UsageProblem(
             "acknowledged commands may be lost, so --unsafe is required; nothing was changed",
@@ -70,9 +80,10 @@ def recover(
     def configure(found: RecoveryPlan) -> Configuration:
         return recovered_configuration(found.identity.node_id, members, found.configuration.retired)
 
-    plan = preview_recovery(data_dir, incarnation=incarnation or 0)
+    plan = preview_recovery(data_dir, incarnation=incarnation or 0, hold=hold)
     configuration = configure(plan)
-    inherited = restore_warnings(surviving_outbox(data_dir, plan.last_index))
+    outbox = surviving_outbox(data_dir, plan.last_index)
+    inherited = restore_warnings(outbox)
     warnings = consequences(plan) + ([] if plan.resumed else inherited.lines)
     if not dry_run:
         # Only the directory's owner or root may recover. Root can give the new files to the owner, but files created by
@@ -85,8 +96,12 @@ def recover(
         for warning in warnings:
             session.render.warning(warning)
         if not yes:
-            confirm(f"Recover from {plan.identity.node_id} alone", cluster_id=plan.identity.cluster_id)
-        plan = force_recovery(data_dir, configure, incarnation=incarnation or 0)
+            action = f"Recover from {plan.identity.node_id} alone"
+            if at_terminal() and not (plan.hold or is_drill(plan.identity.origin)):
+                session.render.warning(WITHOUT_HOLD)
+                action += ", and without --hold"
+            confirm(action, cluster_id=plan.identity.cluster_id)
+        plan = force_recovery(data_dir, configure, incarnation=incarnation or 0, hold=hold)
     body = {
         "directory": str(data_dir),
         "cluster_id": plan.identity.cluster_id,
@@ -96,6 +111,7 @@ def recover(
         "incarnation": plan.incarnation,
         "origin": plan.identity.origin or None,
         "excluded": plan.identity.excluded or None,
+        "hold": plan.hold,
         "resumed": plan.resumed,
         "term": plan.hard_state.term,
         "commit_index": plan.commit_index,
@@ -120,6 +136,8 @@ def recover(
         MEMBERS,
     ]
     footer = list(warnings) if dry_run else [*_LOST_WORK, *_next(plan, configuration, data_dir)]
+    if plan.hold and not dry_run:
+        footer += until_release(outbox.level)
     session.render.show("ClusterRecover", body, columns, footer=footer)
 
 

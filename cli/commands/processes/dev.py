@@ -15,7 +15,6 @@ from pathlib import Path
 
 import click
 
-from ....base.drills import is_drill
 from ....base.errors import ConfigurationError, FencepostError
 from ....base.forks import handle_signal
 from ....base.settings import parse_address
@@ -152,14 +151,14 @@ class DevNode:
         from ....runtime.process.dedicated import run_node
 
         await self._prepare_sources(configuration)
-        if self._identity is not None and not is_drill(self._identity.origin):
+        if self._identity is not None and not self._identity.needs_permission:
             # The directory is kept, and may have been overtaken.
             for source in configuration.sources.values():
                 await check_owner(source, self._identity, configuration.node.data_dir)
         return await run_node(configuration, companion=lambda: self._watch_definitions(configuration, payload))
 
     async def _prepare_sources(self, configuration: NodeConfiguration) -> None:
-        if self._identity is None or not is_drill(self._identity.origin):
+        if self._identity is None or not self._identity.needs_permission:
             await prepare_sources(self._session, configuration.sources.values(), kept=self._identity is not None)
 
     async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:

@@ -76,6 +76,14 @@ def compare(log: LogState, event: SourceRead) -> list[Action]:
     return actions
 
 
+def rows_taken_since(log: LogState, name: str, stamp: Stamp) -> int | None:
+    """How many rows a source has given up since this log last served it. None if its stamp is not ahead at all."""
+    record = _record_of_table(log, source_key(name), stamp)
+    if not _is_ahead(stamp, record):
+        return None
+    return max(stamp.taken - (record.taken if stamp.history == record.history else 0), 0)
+
+
 def halt(log: LogState) -> list[Action]:
     return [Refuse(Why.DISAGREEMENT, key, each) for key, each in log.disagreements() if each.halts]
 

@@ -18,6 +18,10 @@ from ..table import Owner, SourceState, Stamp
 _NO_RECORD = Counterpart()
 
 
+RELEASE_KEY = "release"
+"""The record that ends the hold of its ``incarnation``. ``accepted`` has the sources that need not be waited for."""
+
+
 def source_key(name: str) -> str:
     return f"source {name}"
 
@@ -169,6 +173,8 @@ class DispatchWanted(Struct, frozen=True):
     """The sources that have gone back in time, and whose lost rows are not all recorded yet."""
     patient: bool = False
     """Whether the leader is still new enough to wait for a silent source."""
+    undelivered: Collection[str] = ()
+    """After a release, the sources whose waiting cancellations have not been delivered."""
 
 
 class CommandDue(Struct, frozen=True):
@@ -211,6 +217,7 @@ class Why(Enum):
     KEPT_DIRECTORY = auto()
     COMPARING = auto()
     KEPT_ROWS_UNREAD = auto()
+    CANCELLATIONS_UNREAD = auto()
     ROW_LOST = auto()
     ID_OF_LOST_ROW = auto()
     ID_MAY_BE_REUSED = auto()

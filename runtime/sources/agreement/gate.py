@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from ....base.errors import OperationIdReused
+from ....base.holds import began_with_hold
 from ....base.levels import RECEIPTS_LEVEL
 from ....base.token import FencingToken
 from ....base.units import SECOND
@@ -59,9 +60,10 @@ class AgreementGate(SourceGate):
         """The log's state in this turn of the loop, as long as commands may be withheld."""
         self._keeping: Collection[str] = ()
         self._unanswered: set[str] = set()
+        self._undelivered: set[str] = set()
         self.unread: set[str] = set()
         self.checking: set[str] = set()
-        """:class:`DispatchWanted` explains these three sets."""
+        """:class:`DispatchWanted` explains these four sets."""
         self.entered: set[str] = set()
         """The sources whose kept rows are in the log. They stay unread until the other sources' rows are too."""
 
@@ -69,6 +71,7 @@ class AgreementGate(SourceGate):
         self._records.redefine(names)
         self._keeping = keeping
         self._unanswered.intersection_update(names)
+        self._undelivered.intersection_update(names)
         self.checking.intersection_update(names)
         self.unread.intersection_update(keeping)
 
@@ -107,6 +110,8 @@ class AgreementGate(SourceGate):
         """Whether this leader has yet to make the comparison that could halt it."""
         if not self._records.defined or (token := self._records.effects.token) is None:
             return False
+        if self._records.directory.identity.is_held:
+            return False  # The comparison waits for the release, and the operator's writes cannot.
         return bool(self._unanswered) if token == self._token else self._has_just_started(token)
 
     def why_no_repeat(self, source: str, row: Row) -> tuple[str, str] | None:
@@ -124,11 +129,16 @@ class AgreementGate(SourceGate):
         if token != self._token:
             self._token, self._since, self.checking, self.entered = token, self._loop.now(), set(), set()
             self._unanswered = set(self._records.defined if self._has_just_started(token) else ())
-            self.unread = set(self._keeping if self._last_active().incarnation < token.incarnation else ())
+            is_first = self._last_active().incarnation < token.incarnation
+            self.unread = set(self._keeping if is_first else ())
+            was_held = is_first and began_with_hold(self._records.directory.identity.origin)
+            self._undelivered = set(self._records.defined if was_held else ())
+        if self._undelivered:
+            self._undelivered = set(filter(self._awaits_cancellations, self._undelivered))
         self._has_findings = self._disagrees() or bool(self._machine.losses.open)
         self.withholds = self._has_findings or bool(self._machine.newer_endings)
         self.checks_ledgers = self._compares and self._machine.level >= RECEIPTS_LEVEL
-        if not (self._has_findings or self._unanswered or self.unread or self.checking):
+        if not (self._has_findings or self._unanswered or self.unread or self.checking or self._undelivered):
             return None
         log = self._log = self._records.state(committed=True)
         # A newer copy of this log may have pruned the records of the successes that this log remembers.
@@ -138,7 +148,11 @@ class AgreementGate(SourceGate):
         if not (patient := self._loop.now() < self._since + FIRST_ANSWER_S * SECOND):
             self._unanswered.clear()
         unread = self.unread - self.entered or self.unread
-        return self._ask(DispatchWanted(self._unanswered, unread, self.checking, patient), log)
+        return self._ask(DispatchWanted(self._unanswered, unread, self.checking, patient, self._undelivered), log)
+
+    def _awaits_cancellations(self, name: str) -> bool:
+        is_given_up = name in self._records.unchecked() and self._relays.is_unavailable(name)
+        return not (is_given_up or self._relays.has_delivered(name))
 
     def why_withheld(self, command: CommandRecord) -> str:
         if older := awaited_ending(self._machine, command):

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ....api.losses import DisagreementStatus
+from ....base.holds import release_without
 from ....base.values import suggested
 from ....outbox.dispatch.sources import MOMENTARY
 from ....outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
@@ -85,6 +86,11 @@ class Messages:
                 return Cause(
                     f"the restored cluster has yet to read the rows that source {name!r} has kept",
                     "make the source available, or remove its keep_rows to go on without them; see:  fencepost status",
+                )
+            case Why.CANCELLATIONS_UNREAD:
+                return Cause(
+                    f"the released cluster has yet to read the cancellations of source {name!r}",
+                    f"make the source available, or go on without them:  {release_without([name])}",
                 )
             case Why.ROW_LOST:
                 return Cause(f"source {name!r} has lost the transaction that it comes from", _choice(name))
@@ -168,6 +174,15 @@ class Messages:
         if needs_new_incarnation(self.log, key, found):
             return f"{first}, {way}; cluster accept would not be enough, and is refused"
         return f"{first}, {way}; or give up what is missing, and risk repeats:  {accept}"
+
+    def begin_anew(self, incarnation: int) -> str:
+        """The remedy for a held cluster whose incarnation has been used before."""
+        recover = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(self.data_dir))}"
+        if self.node:
+            return f"stop the nodes, and repeat the restore or recovery with --incarnation {incarnation} --hold"
+        return (
+            f"stop the node or its application, and start it again after:  {recover} --incarnation {incarnation} --hold"
+        )
 
     def _next_incarnation(self, found: Disagreement) -> int:
         seen = (each.seen_incarnation for _, each in self.log.disagreements())

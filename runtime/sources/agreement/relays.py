@@ -18,6 +18,9 @@ class Relays(Protocol):
     def has_address(self, name: str, since_ns: int) -> bool:
         """Like :meth:`is_current`, but false if the new connection has failed, since that proves nothing."""
 
+    def has_delivered(self, name: str) -> bool:
+        """Whether this leader has delivered the cancellations that it found in the source's table."""
+
     def is_unavailable(self, name: str) -> bool: ...
 
     def unkept_from_ns(self) -> int:

@@ -169,9 +169,10 @@ def _claim_accepted(log: LogState, event: ClaimAccepted) -> list[Action]:
 def _dispatch_wanted(log: LogState, event: DispatchWanted) -> list[Action]:
     if halted := comparison.halt(log):
         return halted
-    if event.checking or (event.patient and (event.unanswered or event.unread)):
+    if event.checking or (event.patient and (event.unanswered or event.unread or event.undelivered)):
         return [Refuse(Why.COMPARING)]
-    return [Refuse(Why.KEPT_ROWS_UNREAD, source_key(name)) for name in sorted(event.unread)]
+    why = Why.KEPT_ROWS_UNREAD if event.unread else Why.CANCELLATIONS_UNREAD
+    return [Refuse(why, source_key(name)) for name in sorted(event.unread or event.undelivered)]
 
 
 def _command_due(log: LogState, event: CommandDue) -> list[Action]:

@@ -30,7 +30,7 @@ from ....raft.node.apply.counterparts import Counterpart, SetCounterpart
 from ....raft.node.loop import RaftLoop
 from ....storage.directory.identity import DataDirectory
 from ..table import Owner
-from .events import Action, Event, LogState, Store, source_key
+from .events import RELEASE_KEY, Action, Event, LogState, Store, source_key
 from .messages import Messages
 from .step import in_force, step
 
@@ -117,6 +117,11 @@ class CounterpartStore:
         known = dict.fromkeys(map(source_key, self.once_defined), Counterpart()) | self.applied
         served = (key.partition(" ") for key, record in known.items() if not record.retired)
         return sorted(name for subject, _, name in served if subject == "source" and name not in self.defined)
+
+    def unchecked(self) -> tuple[str, ...]:
+        """The sources without which an operator has released the hold of this incarnation."""
+        record = self.applied.get(RELEASE_KEY)
+        return record.accepted if record and record.incarnation == self.directory.incarnation else ()
 
     def activity(self) -> tuple[int, ...]:
         """The number of unfinished commands, and other counts that change when a command comes, starts or ends."""

@@ -1,0 +1,69 @@
+"""The admin method that ends the hold of a restored cluster, or shows what would follow."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from ..base.principal import Principal
+from .method import Timed, change
+
+LISTED_MAX = 10_000
+
+
+class SourceCheck(Struct):
+    """What a held cluster has seen of a source. A field is null if that could not be found out.
+
+    `gone_further` says whether a cluster has worked on the source since the backup, and `rows_taken` how many rows it
+    took. `in_use` says whether one is at work on it now. `obstacle` says why the source prevents the release.
+    """
+
+    name: str
+    keep_rows: bool
+    gone_further: bool | None = None
+    rows_taken: int | None = None
+    in_use: bool | None = None
+    obstacle: str = ""
+    remedy: str = ""
+
+
+class DueCommand(Struct):
+    """`source` is empty for a command of the log. With `in_doubt`, it goes in doubt instead of running."""
+
+    id: str
+    resource: str
+    effect: str
+    source: str = ""
+    in_doubt: bool = False
+
+
+class Released(Struct):
+    """`was_held` is false if the cluster had been released before. The fields after `sources` belong to a dry run.
+
+    `due` counts the commands that would start at once, and `commands` has the first of them. `settled` counts the due
+    commands that would not start, because a source has their ending or cancellation.
+    """
+
+    was_held: bool
+    sources: list[SourceCheck] = []
+    due: int = 0
+    commands: list[DueCommand] = []
+    settled: int = 0
+
+
+@change("cluster.release", idempotent=True, while_halted=True)
+class ReleaseCluster(Timed[Released]):
+    """Let a cluster that was restored or recovered with a hold begin its work.
+
+    The leader watches the sources for some seconds. It refuses if another cluster is at work on one, or if one that is
+    not named in `unchecked` cannot be checked. A `dry_run` changes nothing, and lists up to `limit` commands.
+    """
+
+    dry_run: bool = False
+    limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = 1000
+    unchecked: tuple[str, ...] = ()
+    by: str = ""
+
+    def sent_by(self, principal: Principal) -> None:
+        self.by = str(principal)

@@ -1,0 +1,26 @@
+"""How a hold is recognised: like a drill, by the origin of the log. Unlike a drill, it ends when it is released."""
+
+import shlex
+from collections.abc import Sequence
+
+from .levels import STAMPS_LEVEL
+
+HOLD_ORIGIN = "hold that began with the "
+"""Precedes the origin that the log would otherwise have, also after the release. The wording is part of the format."""
+RELEASE = "fencepost cluster release"
+RELEASE_LEVEL = STAMPS_LEVEL
+"""The log records a release among its counterparts."""
+HELD = "the cluster is held"
+
+
+def began_with_hold(origin: str) -> bool:
+    return origin.startswith(HOLD_ORIGIN)
+
+
+def how_to_release(level: int = RELEASE_LEVEL) -> str:
+    upgrade = "raise the feature level:  fencepost cluster upgrade; " if level < RELEASE_LEVEL else ""
+    return f"{upgrade}see what would run:  {RELEASE} --dry-run; cancel what must not, and then run:  {RELEASE}"
+
+
+def release_without(sources: Sequence[str]) -> str:
+    return shlex.join([*RELEASE.split(), *(f"--unchecked={name}" for name in sources)])

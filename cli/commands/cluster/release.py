@@ -1,0 +1,85 @@
+"""``fencepost cluster release``: lets a held cluster begin its work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import click
+
+from ....api.hold import LISTED_MAX, DueCommand, ReleaseCluster, Released, SourceCheck
+from ....api.method import to_wire
+from ....base.holds import release_without
+from ...app import Session, dry_run_option, subcommand
+
+RELEASE_TIMEOUT_S = 60.0
+_IN_USE = {
+    True: "another cluster is at work on it",
+    False: "no other cluster is at work on it",
+    None: "whether another cluster is at work on it is not known",
+}
+
+
+@subcommand(
+    examples=("fencepost cluster release --dry-run", "fencepost cluster release"),
+    help="Let a cluster that was restored or recovered with --hold claim its resources and sources, and execute "
+    "commands. The leader first watches the sources for some seconds, and refuses if another cluster is at work on "
+    "one. --dry-run lists the commands that would start at once, and says whether each source has gone further than "
+    "the backup. It is safe to repeat.",
+)
+@dry_run_option
+@click.option(
+    "--limit",
+    type=click.IntRange(0, LISTED_MAX),
+    default=1000,
+    show_default=True,
+    metavar="N",
+    help="The most commands that --dry-run lists.",
+)
+@click.option(
+    "--unchecked",
+    multiple=True,
+    metavar="SOURCE",
+    help="Go on if this source cannot be checked, and do not wait for its cancellations while it fails. Repeatable.",
+)
+def release(session: Session, dry_run: bool, limit: int, unchecked: tuple[str, ...]) -> None:
+    body = session.ask(ReleaseCluster(dry_run, limit, unchecked), timeout_s=RELEASE_TIMEOUT_S)
+    lines = [line for each in body.sources for line in _source(each)]
+    if not body.was_held:
+        lines.append("the cluster was released before")
+    elif not body.sources:
+        lines.append("the cluster has no source, so nothing shows whether the old cluster is still at work")
+    if body.was_held:
+        lines += _preview(body, unchecked) if dry_run else ["released"]
+    session.render.show_text("ClusterRelease", {"dry_run": dry_run, **to_wire(body)}, lines)
+
+
+def _source(check: SourceCheck) -> Iterator[str]:
+    progress = "has not gone further than the backup"
+    if check.gone_further is None:
+        progress = "does not show how far it has gone"
+    elif check.gone_further:
+        fate = "which keep_rows gives back" if check.keep_rows else "which this cluster lacks"
+        taken = f", by {check.rows_taken:,} rows or cancellations, {fate}" if check.rows_taken else ""
+        progress = f"has gone further than the backup{taken}"
+    yield f"source {check.name} {progress}; {_IN_USE[check.in_use]}"
+
+
+def _preview(body: Released, unchecked: tuple[str, ...]) -> Iterator[str]:
+    yield f"commands that would start at once: {body.due:,}"
+    yield from map(_command, body.commands)
+    if body.due > len(body.commands):
+        yield f"  and {body.due - len(body.commands):,} more; see --limit"
+    if body.settled:
+        yield f"commands that would not, because a source has their ending or cancellation: {body.settled:,}"
+    yield "a command that ends after the release also starts its follow-up"
+    obstacles = [each for each in body.sources if each.obstacle]
+    for each in obstacles:
+        yield f"the release would be refused, because {each.obstacle}; {each.remedy}"
+    if not obstacles:
+        yield f"nothing was changed; cancel what must not run, and then run:  {release_without(unchecked)}"
+
+
+def _command(command: DueCommand) -> str:
+    row = f"  a row of source {command.source}" if command.source else ""
+    doubt = "  (goes in doubt instead)" if command.in_doubt else ""
+    return f"  {command.id}  {command.resource} {command.effect}{row}{doubt}"

@@ -1,0 +1,104 @@
+"""Lets an operator cancel a command that is still a row of a source, although a held cluster cannot write there.
+
+The command is entered in the log and cancelled. After the release, the relay takes the row for a repeat.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from ...api.commands import CancelCommand
+from ...api.sources import FindRows, WaitingRow, WaitingRows
+from ...base.errors import Busy, NotLeader
+from ...base.holds import HELD, RELEASE
+from ...base.levels import UNCERTAIN_LEVEL
+from ...base.replies import Reply
+from ...outbox.dispatch.calls.batch import text_of
+from ...outbox.dispatch.proposing import propose
+from ...outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Uncertain, encode
+from ...raft.node.calls import contained
+from ..sources.agreement.events import source_key
+from ..sources.coordinator import SourceCoordinator
+from ..sources.lookup import TIMEOUT_S, RowCalls
+from .reading import Coming, SourceReader
+
+_Found = tuple[dict[str, Coming], dict[str, str]]
+"""By source: the first row with the id, and the error of a search that has failed."""
+
+
+@dataclass
+class HeldRows:
+    """Has the two methods of ``ordinary``, and leaves them to it unless the cluster is held."""
+
+    sources: Callable[[], SourceCoordinator]
+    ordinary: RowCalls
+
+    def find(self, request: FindRows, reply: Reply[WaitingRows]) -> None:
+        def searched(found: _Found) -> None:
+            rows = [
+                WaitingRow(name, row.id, row.resource, row.lane, HELD, RELEASE) for name, (row, *_) in found[0].items()
+            ]
+            reply(WaitingRows(rows, found[1]), None)
+
+        if self._is_held():
+            self._search(request.id, reply, searched)
+        else:
+            self.ordinary.find(request, reply)
+
+    def cancel(self, request: CancelCommand, found: WaitingRows, reply: Reply[None]) -> None:
+        if self._is_held():
+            self._search(request.id, reply, partial(self._enter, reply))
+        else:
+            self.ordinary.cancel(request, found, reply)
+
+    def _is_held(self) -> bool:
+        return self.sources().records.directory.identity.is_held
+
+    def _search(self, operation_id: str, reply: Reply[Any], then: Callable[[_Found], None]) -> None:
+        sources, rows, errors = self.sources(), dict[str, Coming](), dict[str, str]()
+        defined = [(name, each, sources.records.latest(source_key(name))) for name, each in sources.sources.items()]
+
+        async def search() -> None:
+            for name, source, record in defined:
+                reader = SourceReader(table := source.connect(), record.issued, keeps=bool(source.keep_ns))
+                try:
+                    async with asyncio.timeout(TIMEOUT_S):
+                        await reader.begin()
+                        if coming := await reader.find(operation_id):
+                            rows[name] = coming
+                except Exception as error:  # Continue, because another source may have the row.
+                    errors[name] = text_of(error)
+                finally:
+                    await table.close()
+
+        sources.runtime.run(search, contained(reply, lambda *_: then((rows, errors))))
+
+    def _enter(self, reply: Reply[None], found: _Found) -> None:
+        """Scheduled for never, the command cannot run even if the cancellation that follows is interrupted."""
+        records, coming = self.sources().records, next(iter(found[0].values()), None)
+        if not (tenure := records.effects.acting) or not tenure.hold:
+            raise NotLeader("the leader has changed or the cluster was released: nothing was done", next_step="retry")
+        if coming is None:
+            raise Busy("the row has just changed, or its source has failed", next_step="retry")
+        tenure.check_may_end(coming.command.resource)
+        if (
+            len(entry := encode(Command(*coming.command[:5], ONLY_TO_CANCEL_NS)))
+            > records.loop.raft.options.entry_bytes_max
+        ):
+            reply(None, None)
+            return
+        failed = partial(reply, None, NotLeader("leadership was lost meanwhile", next_step="retry"))
+
+        def entered() -> None:
+            command = records.machine.by_id.get(coming.command.operation_id)
+            if command and coming.was_taken and records.levels.level >= UNCERTAIN_LEVEL:
+                mark = Uncertain(command.resource, tenure.token, [command.index], False)
+                propose(records.loop, mark, applied=partial(reply, None, None), failed=failed)
+            else:
+                reply(None, None)
+
+        propose(records.loop, entry, applied=entered, failed=failed)
