@@ -7,6 +7,7 @@ from typing import Any
 from ....base.token import FencingToken
 from ....outbox.state.codec import ABANDON, CANCEL, EXPIRY, REDRIVE, Redrive, decode
 from ....outbox.state.command_state import CommandState
+from ....outbox.state.follow_ups import origin_of
 from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
@@ -114,7 +115,8 @@ class EndingsSurvive(Property):
         lost = self._first.reference.caught_up(None, self.ledger.endings_kept_to).machine
         for each in lost.commands.values():
             ended = each.state in (CommandState.FAILED, CommandState.DEAD) or each.cancel_ns
-            if ended and each.operation_id not in self.ledger.unknowable:
+            # A command that is lost and submitted again creates its follow-up again, under the same id.
+            if ended and self.ledger.unknowable.isdisjoint((each.operation_id, origin_of(each))):
                 self._ended[each.operation_id] = each.state
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
