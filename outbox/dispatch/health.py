@@ -50,6 +50,7 @@ class HealthTracker:
         """Whether the health rests on past calls, and so can become stale."""
         self._rejections = 0
         self._last_call_failed = False
+        self._has_new_failure = False
         self._turned_away: dict[str, CommandRecord] = {}
         self._keep_error_until_ns = 0
         self.last_error = self._remedy = ""
@@ -78,6 +79,7 @@ class HealthTracker:
                 self._rejections += not transient
                 self._last_call_failed = transient and not succeeded
                 if transient:
+                    self._has_new_failure = True
                     self._keep_error_until_ns = now_ns + RECENT_S * SECOND
                 if transient or now_ns >= self._keep_error_until_ns or self._rejections >= REJECTIONS_IN_A_ROW:
                     error = storable(outcome.error)
@@ -110,6 +112,7 @@ class HealthTracker:
             rejections_in_a_row=0 if self._is_stale(now_ns) else self._rejections,
             last_call_failed=self._last_call_failed,
             was_ok=self.state is HealthState.OK,
+            has_new_failure=self._has_new_failure,
             turned_away=self._first_turned_away(),
         )
 
@@ -119,6 +122,7 @@ class HealthTracker:
         state = finding.state if finding else HealthState.OK
         if finding and state is not HealthState.PAUSED and finding.message != self.last_error:
             self.last_error, self._remedy, self._error_ns = finding.message, finding.remedy, now_ns
+        self._has_new_failure = False
         self._from_calls = finding is None or finding.cause == "errors"
         if state is not self.state:
             before, self.state, self._since_ns = self.state, state, now_ns

@@ -54,6 +54,8 @@ class CallFacts:
     last_call_failed: bool
     was_ok: bool
     """Whether the previous assessment found the resource ``ok``."""
+    has_new_failure: bool
+    """Whether an attempt has failed transiently since that assessment."""
     turned_away: CommandRecord | None
     """An unfinished command for which the resource has repeatedly not been ready."""
 

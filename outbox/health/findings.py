@@ -20,7 +20,7 @@ from ..state.follow_ups import origin_of
 from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
 from ..status import WARNING_SHARE, Finding, Severity
-from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
+from .facts import CallFacts, DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
 from .machine import of_machine, remedy_for_stall
 from .nodes import of_nodes
 
@@ -209,7 +209,6 @@ def _of_resource(name: str, resource: ResourceFacts) -> Iterator[Finding]:
 def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
     calls = seen.calls
     found = partial(Finding, "resource", name, message=calls.last_error.message, remedy=calls.last_error.remedy)
-    tolerated = calls.attempts * (DEGRADED_SHARE if calls.was_ok else DEGRADED_SHARE / 2)
     if seen.unreachable:
         yield found(Severity.FAILING, "unavailable")
     elif seen.held:  # Its last calls were made before, on another server.
@@ -217,8 +216,15 @@ def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
             yield Finding("resource", name, Severity.DEGRADED, "held", *seen.held)
     elif (seen.due and seen.target_down) or calls.rejections_in_a_row >= REJECTIONS_IN_A_ROW:
         yield found(Severity.FAILING, "errors")
-    elif seen.breaker_holds or calls.transient_failures > tolerated or (seen.due and calls.last_call_failed):
+    elif seen.breaker_holds or _fail_too_often(calls) or (seen.due and calls.last_call_failed):
         yield found(Severity.DEGRADED, "errors")
+
+
+def _fail_too_often(calls: CallFacts) -> bool:
+    """The share of failures also rises when successes leave the window. That alone degrades no resource."""
+    if calls.was_ok:
+        return calls.has_new_failure and calls.transient_failures > calls.attempts * DEGRADED_SHARE
+    return calls.transient_failures > calls.attempts * DEGRADED_SHARE / 2
 
 
 def _held_by_effects(name: str, seen: DispatchFacts) -> Iterator[Finding]:
