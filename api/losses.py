@@ -72,7 +72,8 @@ class ListLosses(Query[LossPage], kw_only=True):
 class CheckLosses(Timed[Empty]):
     """Look for the losses of the source or resource `name`, or of all, in reads that are newer than this request.
 
-    The answer is `BUSY` if a database cannot be read within a few seconds.
+    The answer is `BUSY` if a database fails, or is not read within `timeout_s`. The leader goes on reading, and the
+    next request builds on that.
     """
 
     name: str = ""

@@ -86,6 +86,10 @@ class LedgerCheck:
         self.held_since_ns = 0
         self._checked_ns = 0
         """When the latest check began that has come to its end."""
+        self._sampled_ns = 0
+        """When the latest sample began that has found nothing missing."""
+        self._failed_ns = 0
+        """When the ledger last failed to answer."""
 
     @property
     def is_possible(self) -> bool:
@@ -95,12 +99,26 @@ class LedgerCheck:
     def checked_server(self) -> str:
         return self.server if self.server and self.is_possible else ""
 
-    def is_current(self, since_ns: int) -> bool:
-        """Whether the lost effects are known as of this time. If no check is under way for that, one is begun."""
-        if self.is_possible and not self._required and self._checked_ns < since_ns:
+    def is_current(self, since_ns: int, first_asked_ns: int) -> bool:
+        """Whether the lost effects are known as of ``since_ns``. If nothing is under way for that, it is begun.
+
+        ``first_asked_ns`` is earlier if the caller has asked before, and has not waited for the answer. The check that
+        was made for it then still counts, and needs only a new sample.
+        """
+        if not self.is_possible or self._required:
+            return not self.is_due
+        if self._checked_ns < first_asked_ns:
             self.require()
-            self._context.node_loop.wake()
-        return not self.is_due
+        elif max(self._checked_ns, self._sampled_ns) >= since_ns:
+            return True
+        elif self._steps is None:
+            self._samples_due, self._is_late = max(self._samples_due, 1), True
+        self._context.node_loop.wake()
+        return False
+
+    def is_hindered(self, since_ns: int) -> bool:
+        """Whether the check is held, or the ledger has failed since this time."""
+        return self.held is not None or self._failed_ns >= since_ns
 
     def why_apart(self) -> Cause | None:
         """The reason for the hold, if it is that the address of the ledger's sources leads to another server."""
@@ -154,6 +172,8 @@ class LedgerCheck:
         if steps is not self._steps or self._authority.revoked:
             return
         self._context.node_loop.wake()
+        if error is not None and not isinstance(error, Occupied):
+            self._failed_ns = self._context.node_loop.cluster_time_ns()
         if error is None:
             with suppress(StopIteration):
                 steps.send(result)(partial(self._continue, steps))
@@ -166,6 +186,7 @@ class LedgerCheck:
 
     def _take_sample(self) -> _Steps[None]:
         self._samples_due = max(self._samples_due - 1, 0)
+        began_ns = self._context.node_loop.cluster_time_ns()
         # The previous look-up may have failed because another server has answered.
         if self._is_late and self.server and (yield from self._find_server(self._earlier_server)) != self.server:
             self.require()
@@ -184,8 +205,8 @@ class LedgerCheck:
         self._is_late = self._context.node_loop.cluster_time_ns() > self._next_ns
         if has_gap or self._proven_lost(asked, answers, []):
             self.require()
-        elif newest:
-            self._sample = newest[:1]
+        else:
+            self._sample, self._sampled_ns = newest[:1] or self._sample, began_ns
 
     def _check(self) -> _Steps[None]:
         back_to_ns = min((each.finished_ns for each in self._sample), default=TIME_NS_MAX)
@@ -195,7 +216,7 @@ class LedgerCheck:
         yield from self._end_returned()
         sample, unproven = list[CommandRecord](), list[CommandRecord]()
         whole, is_first, has_lost = 0, True, False
-        for page in self._successes():
+        for page in _filled(self._successes()):
             answers = yield from self._look_up(page, probe=is_first)
             lost = self._proven_lost(page, answers, unproven)
             sample = sample or [each for each, found in zip(page, answers, strict=True) if found is Found.APPLIED][:1]
@@ -302,6 +323,23 @@ class LedgerCheck:
 
     def _next_turn(self, then: Callable[[], None]) -> None:
         self._context.loop.call_soon(self._context.node_loop.guarded(then))
+
+
+def _filled(pages: Iterator[list[CommandRecord]]) -> Iterator[list[CommandRecord]]:
+    """Join short pages, because each look-up costs a transaction. A page that is held back is replaced by an empty one.
+
+    So each step still reads one block of the archive at most. The newest successes are not held back, because they
+    show whether anything is lost, and so whether commands must wait.
+    """
+    joined, wanted = list[CommandRecord](), 1
+    for page in pages:
+        joined += page
+        if len(joined) < wanted:
+            yield []
+        else:
+            yield joined
+            joined, wanted = [], PAGE
+    yield joined
 
 
 def _was_executed(command: CommandRecord) -> bool:

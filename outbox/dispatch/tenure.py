@@ -172,6 +172,10 @@ class Tenure:
     def is_checking_ledger(self, resource: str) -> bool:
         return resource in self._sessions and self._sessions[resource].ledger_check.is_due
 
+    def is_unavailable(self, resource: str) -> bool:
+        """Whether an error or a block keeps the resource from being activated."""
+        return resource in self._sessions and bool(self._sessions[resource].last_error)
+
     def ledger_check(self, resource: str) -> LedgerCheck | None:
         return self._sessions[resource].ledger_check if resource in self._sessions else None
 

@@ -31,7 +31,7 @@ _note_option = click.option("--note", default="", help="The reason, for the log 
     examples=("fencepost cluster losses --details", "fencepost cluster losses ledger --lost effect -o json"),
     help="List the commands whose rows, cancellations or effects the source or resource NAME has lost, or those of "
     "all. A held command does not start until you run 'cluster accept'. 'cluster redo' repairs lost effects. The "
-    "leader reads the databases first, and answers BUSY if it cannot.",
+    "leader reads the databases first, and answers BUSY if it cannot do so within --timeout.",
 )
 @click.argument("name", default="", metavar="[NAME]")
 @click.option("--lost", type=click.Choice(["row", "cancellation", "effect"]), help="Only this kind of loss.")
@@ -117,7 +117,7 @@ def _note(row: LostCommand) -> str:
 @click.argument("ids", nargs=-1, metavar="[ID]...")
 @_note_option
 def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> None:
-    body = session.ask(RedoEffects(resource, ids, note))
+    body = session.ask(RedoEffects(resource, ids, note), timeout_s=TIMEOUT_S)
     lines = _id_lines("runs again", body.commands, body.redone)
     lines += [f"waits for a scheduled command of its lane: {each}" for each in body.behind_scheduled]
     if body.behind_scheduled:

@@ -54,8 +54,8 @@ _Repair = Generator[list[OutboxEntry] | None, None, T]
 EXAMINED_MAX = 10_000
 DETAILS_BYTES_MAX = 1 << 20
 """A page ends once its payloads and results reach this size, so that it fits in a frame."""
-READ_S = 5
-"""How long a request waits for the databases to be read."""
+TROUBLE_PATIENCE_S = 5
+"""How long a request waits for a resource that is in trouble. For the others, it waits until its timeout."""
 REDO_PATIENCE_S = 10
 """How long a redo waits for its next command to end, and then for the rows that its commands have enqueued."""
 PAUSE_S = 0.02
@@ -75,6 +75,8 @@ class RepairCalls:
         self._relays = relays
         self._redoing: list[Leadership] = []
         """The term of each redo that is under way."""
+        self._first_asked_ns: dict[str, int] = {}
+        """By resource: the time of the first request for its losses since one was last answered."""
         self._may_have_been_applied = may_have_been_applied
 
     @serves(ListLosses)
@@ -139,20 +141,29 @@ class RepairCalls:
         sources = [each for each in records.defined if resources or name in ("", each)]
         for source in sources:
             relays.refresh(source)
+        first_ns = {each: self._first_asked_ns.setdefault(each, since_ns) for each in resources}
+
+        def is_in_trouble(resource: str) -> bool:
+            if records.effects.now_ns() < since_ns + TROUBLE_PATIENCE_S * SECOND:
+                return False
+            check = tenure.ledger_check(resource)
+            return tenure.is_unavailable(resource) or (check is not None and check.is_hindered(since_ns))
 
         def poll() -> None:
             if tenure.authority.revoked:
                 raise NotLeader("this node no longer leads")
             unread = [each for each in sources if each in records.defined and not relays.is_current(each, since_ns)]
             checks = ((each, tenure.ledger_check(each)) for each in resources)
-            unread += [each for each, check in checks if check and not check.is_current(since_ns)]
-            if not unread:
-                then()
-            elif relays.is_unavailable(unread[0]) or records.effects.now_ns() >= since_ns + READ_S * SECOND:
-                why = f"the leader has yet to find out what {unread[0]!r} has lost; nothing was changed"
+            unchecked = [each for each, check in checks if check and not check.is_current(since_ns, first_ns[each])]
+            if failing := [*filter(relays.is_unavailable, unread), *filter(is_in_trouble, unchecked)]:
+                why = f"the leader has yet to find out what {failing[0]!r} has lost; nothing was changed"
                 raise Busy(why, next_step=remedy)
-            else:
+            if unread or unchecked:
                 call.later(PAUSE_S, poll)
+                return
+            for each in resources:
+                self._first_asked_ns.pop(each, None)
+            then()
 
         call.contained(poll)()
 
@@ -372,7 +383,8 @@ class RepairCalls:
 
 
 def _overdue() -> Busy:
-    return Busy("the leader is still reading the databases, or redoing effects; nothing was changed", next_step="retry")
+    why = "the leader is still reading the databases, or redoing effects; nothing was changed"
+    return Busy(why, next_step="it goes on meanwhile, so retry, or give a longer --timeout")
 
 
 def _unfinished() -> OutcomeUnknown:
