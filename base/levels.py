@@ -96,6 +96,8 @@ MANY_LEVEL = 8
 """One entry can cancel, resolve or discard many commands, and one can stop a whole selection of them."""
 REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
+CONTRADICTIONS_LEVEL = 8
+"""The state lists the commands whose endings a late success has contradicted."""
 RECORDED_LEVEL = 8
 """Only the leader runs a ``SqliteMachine``'s program, if all members ask for that, and the entries hold its SQL."""
 NEWER_RULES_LEVEL = 8

@@ -26,11 +26,13 @@ from ..outbox.state.codec import (
     Command,
     Definitions,
     Discard,
+    Dismiss,
     Dispatch,
     Election,
     EndCancel,
     Enqueue,
     Expiry,
+    Late,
     Losses,
     Many,
     OutboxEntry,
@@ -85,6 +87,8 @@ TYPES: dict[type, str] = {
     BeginCancel: "begin-cancel",
     EndCancel: "end-cancel",
     Replace: "replace",
+    Late: "late",
+    Dismiss: "dismiss",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -196,6 +200,11 @@ def _outbox(record: OutboxEntry) -> dict[str, Any]:
             body["attempts"] = [row._asdict() for row in body.pop("rows")]
         case Outcome():
             body["attempts"] = [_outcome(row) for row in body.pop("rows")]
+        case Late():
+            body["attempts"] = [
+                {"id": name, "position": position, "attempt": attempt, "result": json_or_text(result)}
+                for name, position, attempt, result in body.pop("rows")
+            ]
         case Election():
             body["stages"] = [stage._asdict() for stage in record.stages]
         case Definitions():
@@ -241,7 +250,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "election":
             seconds = sum(stage["seconds"] for stage in content["stages"])
             return f"election of {content['node']} {token_text(content['token'])}, {seconds:.3f} s"
-        case "cancel" | "retry" | "redrive" | "redo" | "discard":
+        case "cancel" | "retry" | "redrive" | "redo" | "discard" | "dismiss":
             return f"{content['type']} {content['id']}" + _note(content)
         case "resolve":
             return f"resolve {content['id']} as {content['finding']}" + _note(content)
@@ -253,6 +262,8 @@ def summary(row: Mapping[str, Any]) -> str:
             first, end = content["bounds"][0], content["bounds"][-1]
             count = sum(content["bounds"][1::2]) - sum(content["bounds"][::2])
             return f"begin-cancel of {count:,} between entries {first} and {end - 1}" + _note(content)
+        case "late":
+            return f"late success of {', '.join(each['id'] for each in content['attempts'])}"
         case "end-cancel":
             return f"end-cancel of the selection of entry {content['begun_at']}"
         case "expiry":

@@ -116,6 +116,7 @@ command = FencepostGroup(
         "redrive": ("outbox.operator_requests:redrive", "Retry dead letters and failed commands."),
         "resolve": ("outbox.operator_requests:resolve", "Record the outcome of commands in doubt."),
         "discard": ("outbox.operator_requests:discard", "Discard dead letters and failed follow-ups."),
+        "dismiss": ("outbox.operator_requests:dismiss", "End the finding about a contradicted ending."),
     },
 )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeGuard, runtime_checkable
 
@@ -137,6 +138,19 @@ class FinalRejection(AttemptOutcome):
     @property
     def final(self) -> bool:
         return True
+
+
+class Overrun(AttemptOutcome):
+    """The outcome of an attempt that was given up while its call went on, and may still succeed."""
+
+    late_result: Future[bytes]
+    """It gets the call's result, on any thread. If the call fails, it is never done."""
+
+    @classmethod
+    def of(cls, outcome: AttemptOutcome, late_result: Future[bytes]) -> Overrun:
+        overrun = cls(*outcome)
+        overrun.late_result = late_result
+        return overrun
 
 
 class Found(StrEnum):

@@ -129,6 +129,7 @@ class HealthMonitor(LoopObserver):
             sources=sources,
             disagreements=[astuple(each) for each in messages.disagreements()],
             lost_effects=messages.lost_effects(),
+            contradictions=self._machine.contradictions.values(),
             history_conflicts={loop.raft.node_id: history.excluded} if history.excluded else history.conflicts,
             strangers=sorted(self._strangers()),
         )

@@ -1,7 +1,7 @@
-"""Operator requests: ``command.cancel``, ``retry``, ``redrive``, ``resolve``, ``discard`` and ``resource.claim``.
+"""Operator requests: ``command.cancel``, ``retry``, ``redrive``, ``resolve``, ``discard`` and ``dismiss``.
 
-A request about a command becomes a log entry, and its result is decided when the entry is applied. The reply reports
-that result.
+``resource.claim`` is served here too. A request about a command becomes a log entry, and its result is decided when
+the entry is applied. The reply reports that result.
 """
 
 from __future__ import annotations
@@ -18,11 +18,13 @@ from ...base.levels import AMENDMENT_LEVEL, REPLACEMENT_LEVEL, RETRY_NOW_LEVEL, 
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
+from ...outbox.dispatch.proposing import propose
 from ...outbox.resource import ID_TAKEN, Answered, Found
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
     Cancel,
     Discard,
+    Dismiss,
     OutboxEntry,
     Outcome,
     OutcomeRow,
@@ -43,22 +45,23 @@ from ...outbox.state.replacement import replacement_ids
 from ...outbox.state.revival import DISMISSED, may_be_revived, why_final
 from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Ruling, Trigger
 from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
-from ...raft.node.calls import contained, require_leader
+from ...raft.node.calls import PendingCall, contained, require_leader
 from ...raft.node.loop import RaftLoop
 from ..commands import (
     CancelCommand,
     CommandRequest,
     Decision,
     DiscardCommand,
+    DismissContradiction,
     RedriveCommand,
     ResolveCommand,
     RetryCommand,
 )
 from ..many import REQUEST_KEPT
-from ..method import serves
+from ..method import Empty, serves
 from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
-from .command_call import CommandCall, SingleCall
+from .command_call import CommandCall, SingleCall, unknown_whether
 
 _R = TypeVar("_R", bound=CommandRequest)
 _FINDINGS = {"done": Ruling.DONE, "failed": Ruling.NOT_DONE}
@@ -152,6 +155,18 @@ class CommandCalls:
     def resolve_one(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
         self._alone(request, reply, self.resolve, "resolved")
 
+    @serves(DismissContradiction)
+    def dismiss(self, request: DismissContradiction, reply: Reply[Empty]) -> None:
+        """The command itself may have been forgotten."""
+        self.leading()
+        check_note(request.note)
+        if request.id not in self.machine.contradictions:
+            why = f"no contradiction is on record for {request.id!r}"
+            raise WrongState(why, next_step="fencepost check health --strict")
+        unknown = partial(unknown_whether, request.id, "dismissed")
+        call, entry = PendingCall(self.loop, reply, request.limit_s, unknown), Dismiss(request.id, request.note)
+        propose(self.loop, entry, applied=lambda: call.answer(Empty()), failed=lambda: call.fail(unknown()))
+
     def _alone(self, request: _R, reply: Reply[Decision], rule: Callable[[_R, CommandCall], None], word: str) -> None:
         call = SingleCall(self.loop, request, reply, word)
         call.contained(rule)(request, call)
@@ -221,6 +236,8 @@ class CommandCalls:
             self.require_level("redriving a failed command", REVIVAL_LEVEL)
         elif command.state is not CommandState.DEAD:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
+        if command.operation_id in self.machine.contradictions:
+            raise _wrong(command, "an attempt has succeeded after all", "fencepost check health --strict")
         if was_invalid(command.receipt):
             raise _wrong(command, "it was invalid when the state machine enqueued it")
         if request.unless_cancelled and command.cancel_ns:

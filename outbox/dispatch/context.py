@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ...base.token import FencingToken
 from ...raft.ports import Clock, Randomness
 from ...raft.reports import Pause
 from ..resource import Resource
-from ..state.codec import OutcomeRow, Retention
+from ..state.codec import Retention
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
 from ..status import Cause
 from .calls.batch import Batch
 from .calls.runtime import GuardedRuntime
 from .definition import Definition
-from .late_successes import LateSuccesses
+from .late_successes import LateSuccess, LateSuccesses
 from .measures import ResourceMeasures
 from .permits import Permits
 from .proposing import NodeLoop
@@ -59,8 +59,8 @@ class EffectsContext:
     randomness: Randomness
     loop: asyncio.AbstractEventLoop
     stale_refusals: dict[str, int] = field(default_factory=dict)
-    late: LateSuccesses = field(default_factory=LateSuccesses)
-    on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
+    late: LateSuccesses = field(init=False)
+    on_late: Callable[[str, FencingToken, Sequence[LateSuccess]], None]
     gate: SourceGate = field(default_factory=SourceGate)
     permits: Permits = field(default_factory=Permits)
     gate_closed: Cause | None = None
@@ -74,3 +74,6 @@ class EffectsContext:
 
     Such a call may still arrive, and the fence would accept it. So a missing record alone proves nothing.
     """
+
+    def __post_init__(self) -> None:
+        self.late = LateSuccesses(self.machine, self.node_loop, self.unanswered)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from msgspec import UNSET
@@ -23,7 +23,7 @@ from ..state.backlog import Backlog
 from ..state.backlog_limits import Limits
 from ..state.cancelling import is_being_cancelled
 from ..state.changes import Changes
-from ..state.codec import OutcomeRow, Retention
+from ..state.codec import Retention
 from ..state.command_state import CommandState
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
@@ -35,6 +35,7 @@ from .calls.runtime import EffectsRuntime, GuardedRuntime
 from .context import EffectsContext
 from .definition import Definition
 from .explanations import own_reason, pause_warnings, unread_reason
+from .late_successes import LateSuccess
 from .limits import backlog_status
 from .modes import seen_mode
 from .permits import Permits
@@ -394,10 +395,10 @@ class EffectsCoordinator(LoopObserver):
     def authority(self) -> Authority | None:
         return None if self._tenure is None else self._tenure.authority
 
-    def _keep_late(self, resource: str, token: FencingToken, rows: list[OutcomeRow]) -> None:
-        self._context.late.keep(resource, token, rows)
+    def _keep_late(self, resource: str, token: FencingToken, successes: Sequence[LateSuccess]) -> None:
+        self._context.late.keep(resource, token, successes)
         if self.acting is not None:
-            self._context.late.propose(self._node_loop)
+            self._context.late.propose()
 
     def _revoke(self) -> None:
         tenure, self._tenure = self._tenure, None

@@ -18,6 +18,8 @@ resource's own thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -27,7 +29,7 @@ from ...base.levels import ENQUEUED_LEVEL
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
 from ..capabilities import Capabilities, capabilities
-from ..resource import AttemptOutcome, AttemptStatus, Guarantee
+from ..resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Overrun
 from ..state.cancelling import is_being_cancelled
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..state.command_state import CommandState
@@ -46,6 +48,7 @@ from .context import EffectsContext, ManagedResource
 from .gathering import Gathering
 from .health import HealthTracker
 from .in_doubt import PASSED
+from .late_successes import LateSuccess
 from .ledger_check import LedgerCheck
 from .policy import OnDead, began_ns, judge
 from .restored_lanes import RestoredLanes
@@ -384,9 +387,19 @@ class Dispatcher:
             self._observe(batch, error, now)
             if succeeded < len(outcomes):
                 self._context.unanswered.update(batch.unanswered())
+                for attempt, outcome in zip(batch.attempts, outcomes, strict=True):
+                    if isinstance(outcome, Overrun):
+                        outcome.late_result.add_done_callback(partial(self._returned_late, attempt))
         if isinstance(error, (ResourceUnavailable, FenceError)):
             self._on_trouble(error)
         self._propose_outcomes(batch, succeeded, now)
+
+    def _returned_late(self, attempt: Attempt, result: Future[bytes]) -> None:
+        """Called on the thread of a call that has succeeded after its timeout. This term may be over by then."""
+        success = LateSuccess(attempt, result.result())
+        report = self._proposer.guarded(self._context.on_late)
+        with suppress(RuntimeError):  # The node has stopped, and its loop is closed.
+            self._context.loop.call_soon_threadsafe(report, self._resource.name, self._authority.token, [success])
 
     def _observe(self, batch: Batch, error: BaseException | None, now: int) -> None:
         self.breakers.ended(batch.commands, batch.outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
@@ -462,13 +475,13 @@ class Dispatcher:
     def late(self, batch: Batch) -> None:
         """Keep the successes of a batch whose outcomes could not be committed."""
         self._remove(batch)
-        rows = [
-            OutcomeRow(command.index, attempt.number, AttemptVerdict.SUCCEEDED, outcome.result, "", 0)
-            for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
+        successes = [
+            LateSuccess(attempt, outcome.result)
+            for attempt, outcome in zip(batch.attempts, batch.outcomes, strict=True)
             if outcome.status == AttemptStatus.SUCCEEDED
         ]
-        if rows:
-            self._context.on_late(self._resource.name, self._authority.token, rows)
+        if successes:
+            self._context.on_late(self._resource.name, self._authority.token, successes)
 
     def changed(self, command: CommandRecord) -> None:
         """Update the queue after an entry that this dispatcher did not propose finished a command or

@@ -130,7 +130,7 @@ class Tenure:
             # The cluster was never restored, so no commands need to be marked as possibly applied first.
             self._begin_acting()
         else:
-            self._context.late.propose(self._context.node_loop)
+            self._context.late.propose()
         self._scans.add(self._scan_inherited(self._unrecorded))
 
     def _before_cancel(self, command: CommandRecord) -> None:
@@ -151,7 +151,7 @@ class Tenure:
         self._stages.reached("catch-up", self._context.clock.monotonic_ns())
         # Propose the successes that this node could not record in an earlier term before any activation entry. The
         # activation would otherwise put their commands in doubt or repeat them.
-        self._context.late.propose(self._context.node_loop)
+        self._context.late.propose()
         self._follow_gate(first=True)
 
     def _follow_gate(self, *, first: bool = False) -> None:

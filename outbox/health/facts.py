@@ -12,6 +12,7 @@ from ...base.replies import Int64
 from ...raft.node.apply.verdicts import MachineRecord
 from ...raft.reports import Clocks, Pause
 from ..state.record import CommandRecord
+from ..state.state import Contradiction
 from ..status import STALL_AFTER_NS, Cause, Exposure
 
 
@@ -283,6 +284,7 @@ class Facts:
     disagreements: Sequence[tuple[str, str, str, str, bool]] = ()
     """For each source or fence that contradicts the log: subject, name, message, remedy, and whether work is halted."""
     lost_effects: Mapping[str, Cause] = field(default_factory=dict)
+    contradictions: Collection[Contradiction] = ()
     stalled_nodes: Mapping[str, str] = field(default_factory=dict)
     """The reason why a member applies no entries, by node."""
     stranded: Stranded | None = None

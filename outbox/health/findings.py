@@ -19,6 +19,7 @@ from ...base.values import suggested
 from ..state.follow_ups import origin_of
 from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
+from ..state.state import Contradiction
 from ..status import WARNING_SHARE, Finding, Severity
 from .facts import CallFacts, DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
 from .machine import of_machine, remedy_for_stall
@@ -100,6 +101,10 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
     """What waits for a person."""
     for name, cause in facts.lost_effects.items():
         yield Finding("resource", name, Severity.ATTENTION, "lost-effects", *cause)
+    contradicted: dict[str, list[Contradiction]] = {}
+    for each in facts.contradictions:
+        contradicted.setdefault(each.resource, []).append(each)
+    yield from map(_contradicted, contradicted.values())
     for name, resource in facts.resources.items():
         if pause := resource.pause:
             message = f"paused by {pause.by}: {pause.note}".removesuffix(": ")
@@ -142,6 +147,16 @@ def _failed_follow_ups(name: str, resource: ResourceFacts) -> Finding:
     if resource.may_redrive_first:
         remedy = f"fix the cause and run:  {suggested('command redrive', first.operation_id)}; {remedy}"
     return Finding("resource", name, Severity.ATTENTION, "failed-follow-up", message, remedy, first.operation_id)
+
+
+def _contradicted(found: list[Contradiction]) -> Finding:
+    operation_id, resource, ending, is_repeated = found[0]
+    message = f"{operation_id!r} has taken effect, although it had ended as {ending}"
+    message += ", and may do so twice, because it was sent again or replaced" if is_repeated else ""
+    message += f"; {len(found) - 1:,} more such" if len(found) > 1 else ""
+    show, dismiss = suggested("command show", operation_id, "--history"), suggested("command dismiss", operation_id)
+    remedy = f"see:  {show}; correct what was done because of that ending, and then run:  {dismiss}"
+    return Finding("resource", resource, Severity.ATTENTION, "contradicted", message, remedy, operation_id)
 
 
 def _refuses(name: str, resource: ResourceFacts, facts: Facts) -> bool:

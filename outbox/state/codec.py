@@ -47,6 +47,8 @@ MANY = 21
 REPLACE = 22
 BEGIN_CANCEL = 23
 END_CANCEL = 24
+LATE = 25
+DISMISS = 26
 
 INTERVENTIONS = {
     CANCEL: "cancel",
@@ -376,6 +378,28 @@ class Replace(NamedTuple):
     """The leader fills this in."""
 
 
+class LateRow(NamedTuple):
+    operation_id: str
+    position: int
+    """The command's lane position at the time of the attempt."""
+    attempt: int
+    result: bytes
+    """The first bytes of the result."""
+
+
+class Late(NamedTuple):
+    """Reports late successes, which may contradict how their commands have ended. Needs feature level 8."""
+
+    rows: list[LateRow]
+
+
+class Dismiss(NamedTuple):
+    """Records that an operator has dealt with a command's contradiction. Needs feature level 8."""
+
+    operation_id: str
+    note: str
+
+
 class Tick(NamedTuple):
     """An empty entry, which only advances cluster time."""
 
@@ -427,6 +451,8 @@ OutboxEntry = (
     | BeginCancel
     | EndCancel
     | Replace
+    | Late
+    | Dismiss
 )
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -455,6 +481,8 @@ _KIND_OF: dict[type, int] = {
     BeginCancel: BEGIN_CANCEL,
     EndCancel: END_CANCEL,
     Replace: REPLACE,
+    Late: LATE,
+    Dismiss: DISMISS,
 }
 _HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
 _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {

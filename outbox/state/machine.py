@@ -19,6 +19,7 @@ from ...raft.core.entry import Entry
 from . import (
     cancelling,
     codec,
+    contradictions,
     enqueued,
     follow_ups,
     lifecycle,
@@ -66,6 +67,8 @@ _RULES: dict[int, Callable[[OutboxState, Entry, Any], Any]] = {
     codec.LOSSES: losses.apply_losses,
     codec.ABANDON: losses.apply_abandon,
     codec.REDO: losses.apply_redo,
+    codec.LATE: contradictions.apply_late,
+    codec.DISMISS: contradictions.apply_dismiss,
 }
 
 

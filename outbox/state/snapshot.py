@@ -23,7 +23,7 @@ from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
 from .retention import forget_run
 from .runs import Run
-from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
+from .state import ActivationRecord, Contradiction, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
 FORMAT_VERSION = 10
@@ -31,7 +31,8 @@ FORMAT_VERSION = 10
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
 the commands of state machines, failed follow-ups, and the times that health needs.
-Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled."""
+Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled, and
+contradictions."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -90,6 +91,7 @@ class Additions(msgspec.Struct, omit_defaults=True):
     runs: list[tuple[int, Run]] = []
     last_endings: list[tuple[str, tuple[int, int]]] = []
     cancelling: list[tuple[int, BeginCancel]] = []
+    contradictions: list[Contradiction] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -158,6 +160,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             runs=sorted(state.runs.items()) if state.level >= RUNS_LEVEL else [],
             last_endings=sorted(state.last_endings.items()) if state.level >= RUNS_LEVEL else [],
             cancelling=list(state.cancelling.items()),
+            contradictions=list(state.contradictions.values()),
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
@@ -297,6 +300,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
     state.archive.hidden.update({(number, index): resource for number, index, resource in additions.hidden})
     state.runs, state.last_endings = dict(additions.runs), dict(additions.last_endings)
     state.cancelling = dict(additions.cancelling)
+    state.contradictions = {each.operation_id: each for each in additions.contradictions}
     return additions
 
 

@@ -38,6 +38,16 @@ class ActivationRecord(NamedTuple):
     in_doubt: int
 
 
+class Contradiction(NamedTuple):
+    """A command that has taken effect, although it had ended in the state ``ending``."""
+
+    operation_id: str
+    resource: str
+    ending: CommandState
+    is_repeated: bool
+    """Whether the command was sent again or replaced before its success was known."""
+
+
 class Purge(Struct, frozen=True):
     """Describes the last time that forgotten commands were erased from the archive.
 
@@ -139,6 +149,8 @@ class OutboxState:
         self.losses = LossTable()
         self.cancelling: dict[int, BeginCancel] = {}
         """The selections that are being cancelled, by the index of their entry. From feature level 8."""
+        self.contradictions: dict[str, Contradiction] = {}
+        """By operation id, oldest first, until an operator dismisses them. From feature level 8."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.hash_sum = 0

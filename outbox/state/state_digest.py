@@ -25,7 +25,7 @@ from .codec import Activation, BeginCancel, Enqueued, Retention
 from .command_state import CommandState
 from .loss_table import CommandLoss
 from .record import CommandRecord, HistoryRow
-from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState
+from .state import ActivationRecord, Contradiction, ElectionRecord, FollowUp, OutboxState
 
 DIGEST_VERSION = 2
 """Increment it whenever the computation changes. Digests of different versions are not compared."""
@@ -40,6 +40,7 @@ _RECORD_TAGS: dict[type, bytes] = {
     Retention: b"Retention",
     CommandLoss: b"CommandLoss",
     BeginCancel: b"BeginCancel",
+    Contradiction: b"Contradiction",
 }
 """Stored snapshots include these bytes in their digest, so they must stay the same when a class is renamed."""
 
@@ -99,7 +100,9 @@ def schedule_hash(command: CommandRecord) -> int:
     return crc * crc
 
 
-def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss | BeginCancel) -> int:
+def record_hash(
+    record: Activation | ActivationRecord | ElectionRecord | Retention | CommandLoss | BeginCancel | Contradiction,
+) -> int:
     crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record))
     return crc * crc
 
@@ -142,6 +145,7 @@ def other_hash_sum(state: OutboxState) -> int:
     total += sum(map(follow_up_hash, state.index_queue.values()))
     total += sum(map(record_hash, state.losses.by_number.values()))
     total += sum(map(record_hash, state.cancelling.values()))
+    total += sum(map(record_hash, state.contradictions.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
     # The default retention adds nothing to the sum, so that sums stored before retention existed stay valid.
     return total + (record_hash(state.retention) if any(state.retention) else 0)

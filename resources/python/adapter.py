@@ -130,6 +130,10 @@ class PythonResource(HandlerAdapter):
             return waits(reason)
         leader = Leader(self._cluster_id, token, holder)
         earlier = await self._runner.earlier_outcome(leader, attempt, self._timeout_s(attempt))
+        if earlier is None and self._runner.drop_late_result(leader, attempt):
+            # The command was redriven while its handler still ran, or the id belongs to a new command. Only the log can
+            # tell, and it ends a redriven command with the late success before another attempt can start.
+            return waits("")
         return earlier or await super()._attempt(token, holder, attempt)
 
     async def _call_handler(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:

@@ -104,10 +104,12 @@ class Call:
         self._thread: Future[CallEnd] | None = None
         self._task: asyncio.Task[CallEnd] | None = None
         self._lock = threading.Lock()
-        """Orders the changes of the next two attributes, which the loop and the thread share."""
+        """Orders the changes of the next three attributes, which the loop and the thread share."""
         self.phase = Phase.QUEUED
         self.interruption = ""
         """Why the call was interrupted, if it was."""
+        self.late_result: Future[Any] | None = None
+        """Exists once the call is interrupted. It gets the function's result, if that returns all the same."""
 
     @property
     def is_answered(self) -> bool:
@@ -160,7 +162,7 @@ class Call:
         with self._lock:
             if self.interruption or self.phase is Phase.ENDED:
                 return
-            self.interruption = why
+            self.interruption, self.late_result = why, Future()
             end, task, thread = self._interrupted(), self._task, self._thread
         if task is not None and task.cancel():
             if self._cleanup_s is not None:
@@ -299,6 +301,9 @@ class Call:
             self.phase, self._thread = Phase.ENDED, None
         _tasks.discard(self._task)
         try:
+            # This comes before a waiting retry is let go, so the leader hears of the success first.
+            if self.late_result is not None and end.error is None:
+                self.late_result.set_result(end.value)
             self._on_end(self, end)
         finally:
             if self.transaction is not None:

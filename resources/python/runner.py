@@ -17,7 +17,7 @@ from ...base.token import FencingToken
 from ...outbox import failures
 from ...outbox.capabilities import EffectUnusable
 from ...outbox.handlers import ClaimContext, EffectContext, Permanent, Retryable
-from ...outbox.resource import Attempt, AttemptOutcome, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee, Overrun
 from ..common.errors import reason_of, unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S
 from ..common.ledger.query import Lookup
@@ -87,8 +87,8 @@ class HandlerRunner:
         self._queries: dict[str, HandlerRecord] = {}
         self._threads: ThreadPoolExecutor | None = None
         self._mailbox: Mailbox | None = None
-        self._late_results: OrderedDict[tuple[str, str, int], bytes] = OrderedDict()
-        """What handlers returned after their timeout, for the next attempt: by cluster, operation id and log index."""
+        self._late_results: OrderedDict[tuple[str, str], tuple[int, bytes]] = OrderedDict()
+        """What handlers returned after their timeout, for a retry: the log index and the result, by cluster and id."""
 
     def load(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect.
@@ -164,7 +164,7 @@ class HandlerRunner:
     def has_earlier_call(self, leader: Leader, attempt: Attempt) -> bool:
         """False if :meth:`earlier_outcome` would return None at once."""
         running = self.live.occupies_thread(("handler", attempt.operation_id))
-        return running or (leader.cluster_id, attempt.operation_id, attempt.index) in self._late_results
+        return running or (leader.cluster_id, attempt.operation_id) in self._late_results
 
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
         """The outcome that an earlier call of the handler gives this attempt, or None if the handler must be called.
@@ -177,8 +177,15 @@ class HandlerRunner:
             if time.monotonic() >= deadline:
                 return unknown("an earlier attempt's handler is still running")
             await asyncio.sleep(OVERRUN_POLL_S)
-        late = self._late_results.pop((leader.cluster_id, attempt.operation_id, attempt.index), None)
-        return None if late is None else replayed(late)
+        key = leader.cluster_id, attempt.operation_id
+        if (late := self._late_results.get(key)) is None or late[0] != attempt.index:
+            return None
+        self._late_results.pop(key, None)
+        return replayed(late[1])
+
+    def drop_late_result(self, leader: Leader, attempt: Attempt) -> bool:
+        """Forget what a handler has returned late under this operation id. Returns whether there was anything."""
+        return self._late_results.pop((leader.cluster_id, attempt.operation_id), None) is not None
 
     def begin(
         self,
@@ -211,6 +218,8 @@ class HandlerRunner:
             return await call.transaction.settle(end, ordinary)
         if isinstance(outcome, FenceError):
             raise outcome
+        if call.late_result is not None and isinstance(end.error, Interrupted):
+            return Overrun.of(outcome, call.late_result)
         return outcome
 
     # -- queries and claims -------------------------------------------------------------------------
@@ -295,7 +304,7 @@ class HandlerRunner:
         """Runs on the call's thread. A late result is stored first, so that a retry finds either it or the call."""
         (role, operation_id), context, error = key, call.context, end.error
         if call.interruption and error is None and role == "handler" and not call.transaction:
-            self._late_results[context.cluster_id, operation_id, context.index] = end.value
+            self._late_results[context.cluster_id, operation_id] = context.index, end.value
             if len(self._late_results) > OVERRUNS_KEPT:
                 self._late_results.popitem(last=False)
         self.live.remove(key, call)

@@ -365,6 +365,7 @@ ROUTES = (
     Route.of("POST", "/v1/commands/{id}/retry", api.RetryCommand, body=Note),
     Route.of("POST", "/v1/commands/{id}/redrive", api.RedriveCommand, body=Redrive),
     Route.of("POST", "/v1/commands/{id}/discard", api.DiscardCommand, body=Note),
+    Route.of("POST", "/v1/commands/{id}/dismiss", api.DismissContradiction, body=Note),
     Route("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),
     Route("GET", "/v1/commands/{id}", get_command, Command, GetQuery),
 )

@@ -1,4 +1,4 @@
-"""``fencepost command cancel|retry|redrive|resolve|discard``: operator requests, for one command or a selection."""
+"""``fencepost command cancel|retry|redrive|resolve|discard|dismiss``: an operator's requests about commands."""
 
 from __future__ import annotations
 
@@ -9,7 +9,14 @@ from typing import Any
 
 import click
 
-from ....api.commands import CommandDetail, CommandRequest, CommandSummary, GetCommand, RedriveCommand
+from ....api.commands import (
+    CommandDetail,
+    CommandRequest,
+    CommandSummary,
+    DismissContradiction,
+    GetCommand,
+    RedriveCommand,
+)
 from ....api.many import REQUEST_KEPT, CancelMany, DiscardMany, ManyRequest, RedriveMany, ResolveMany, RetryMany
 from ....api.status import GetStatus
 from ....base import values
@@ -144,6 +151,22 @@ def resolve(session: Session, outcome: str, note: str, result: str, **selection:
 @_note
 def discard(session: Session, note: str, **selection: Any) -> None:
     _run(session, "discard", DiscardMany([], note), ("dead",), **selection)
+
+
+@subcommand(
+    examples=(
+        "fencepost command dismiss order-1001 --note 'refunded the second charge'",
+        "fencepost command dismiss order-1001 -o json",
+    ),
+    help="End the finding that a command has taken effect although it had ended as dead, failed or cancelled. First "
+    "correct what was done because of that ending. The command's state does not change. Exit code 6 if it has no such "
+    "finding.",
+)
+@click.argument("operation_id", metavar="ID")
+@_note
+def dismiss(session: Session, operation_id: str, note: str) -> None:
+    session.ask(DismissContradiction(operation_id, note))
+    session.render.show_text("CommandDismiss", {"id": operation_id}, [f"dismissed: {operation_id}"])
 
 
 def _run(

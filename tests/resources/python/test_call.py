@@ -25,7 +25,7 @@ from fencepost.resources.python.endings import Interrupted, NotStarted, Phase, o
 from fencepost.resources.python.handler import HandlerRecord, is_async
 
 from ...waiting import eventually_async
-from ..subjects import token
+from ..subjects import attempt_of, token
 from .support import run
 
 shapes = pytest.mark.parametrize("shape", ["plain", "async", "decorated"])
@@ -307,3 +307,25 @@ async def test_only_the_newest_late_results_are_kept(open_python, monkeypatch):
         gate.release()
         await eventually_async(lambda: not resource._runner.live.handlers())
     assert [(await run(resource, name=name)).replayed for name in "ab"] == [False, True]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_only_a_late_success_is_reported_and_it_holds_back_a_redriven_attempt_once(open_python, fails):
+    gate, calls = threading.Event(), []
+
+    def send(context, payload):
+        calls.append(context.index)
+        if len(calls) == 1 and gate.wait(30) and fails:
+            raise OSError
+        return "sent"
+
+    resource = await open_python(send, timeout_ns=300_000_000)
+    late_result = (await run(resource)).late_result
+    gate.set()
+    await eventually_async(lambda: not resource._runner.live.handlers())
+    assert late_result.done() != fails
+    redriven = [attempt_of(None, "op-1", 9, effect="send")]
+    if not fails:
+        assert late_result.result() == b'"sent"'
+        assert (await resource.execute(token(1), "n1", redriven))[0].status is AttemptStatus.NOT_ATTEMPTED
+    assert ((await resource.execute(token(1), "n1", redriven))[0].status, calls) == (AttemptStatus.SUCCEEDED, [7, 9])

@@ -1,0 +1,81 @@
+"""Records that a command took effect although it had ended as not applied. Needs feature level 8.
+
+An attempt can report its success after an operator has resolved the command as failed. Somebody may have acted on that
+ending, or sent the command again, and only a person can put that right. So the contradiction stays on record until an
+operator dismisses it, also if the command is forgotten first.
+"""
+
+from __future__ import annotations
+
+from ...raft.core.entry import Entry
+from .codec import Dismiss, Late
+from .command_state import CommandState
+from .corrections import is_resolved_by_operator
+from .record import TERMINAL, CommandRecord
+from .revival import amend, replaced_by
+from .state import Contradiction, OutboxState
+from .state_digest import record_hash, sum_of
+
+RESULT_BYTES_NOTED = 200
+"""How much of the late result the command's history shows."""
+
+_SUCCEEDED = CommandState.SUCCEEDED
+_CONTRADICTED = "contradicted by the late success of attempt "
+"""A part of a history note. It is replicated, so it cannot be reworded."""
+
+
+def attempted_command(state: OutboxState, operation_id: str, position: int) -> CommandRecord | None:
+    """The command that had this id at this lane position. None if it is forgotten, even if its id is in use again."""
+    command = state.commands.get(operation_id)
+    return command if command is not None and command.index <= position else None
+
+
+def contradiction_of(command: CommandRecord, position: int) -> Contradiction | None:
+    """What the success of an attempt at this lane position contradicts in the command's history, if anything."""
+    rows = [row for row in command.rows if row.index > position]
+    at = next((number for number, row in enumerate(rows) if row.state in TERMINAL), None)
+    if at is None or rows[at].state == _SUCCEEDED:
+        return None
+    is_repeated = bool(replaced_by(command)) or any(row.state == CommandState.DISPATCHED for row in rows[at:])
+    if is_resolved_by_operator(command) and not is_repeated:
+        return None  # An operator has already corrected the ending.
+    ending = next(row for row in reversed(rows) if row.state in TERMINAL and row.state != _SUCCEEDED)
+    return Contradiction(command.operation_id, command.resource, CommandState(ending.state), is_repeated)
+
+
+def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
+    for operation_id, position, attempt, result in late.rows:
+        command = attempted_command(state, operation_id, position)
+        if command is None or (found := contradiction_of(command, position)) is None:
+            continue
+        note = f"{_CONTRADICTED}{attempt}, with the result "
+        if _has_note(command, note):
+            continue  # A leader that was deposed before it saw its entry applied has proposed it again.
+        # A final state cannot change. The mark keeps such a command from being replaced, as if it had had no effect.
+        maybe_applied = command.maybe_applied or command.state is not _SUCCEEDED
+        _add_note(state, entry, command, note + (result.decode(errors="replace") or "null"), maybe_applied)
+        _remove(state, operation_id)
+        state.contradictions[operation_id] = found
+        state.hash_sum = sum_of(state.hash_sum + record_hash(found))
+
+
+def apply_dismiss(state: OutboxState, entry: Entry, dismiss: Dismiss) -> None:
+    command = state.commands.get(dismiss.operation_id)
+    if _remove(state, dismiss.operation_id) and command is not None and _has_note(command, _CONTRADICTED):
+        _add_note(state, entry, command, f"contradiction dismissed: {dismiss.note}".rstrip(": "), command.maybe_applied)
+
+
+def _remove(state: OutboxState, operation_id: str) -> bool:
+    if found := state.contradictions.pop(operation_id, None):
+        state.hash_sum = sum_of(state.hash_sum - record_hash(found))
+    return found is not None
+
+
+def _has_note(command: CommandRecord, text: str) -> bool:
+    return any(text in row.note for row in command.rows)
+
+
+def _add_note(state: OutboxState, entry: Entry, command: CommandRecord, note: str, maybe_applied: bool) -> None:
+    *earlier, last = command.history
+    rows = [*earlier, last._replace(note=f"{last.note}; {note}".removeprefix("; "))]
+    amend(state, entry, command, rows=rows, maybe_applied=maybe_applied)
