@@ -88,7 +88,7 @@ TYPES: dict[type, str] = {
     EndCancel: "end-cancel",
     Replace: "replace",
     Late: "late",
-    Dismiss: "dismiss",
+    Dismiss: "dismiss-contradiction",
     coordination.Grant: "lease.grant",
     coordination.Revoke: "lease.revoke",
     coordination.Expire: "lease.expire",
@@ -250,7 +250,7 @@ def summary(row: Mapping[str, Any]) -> str:
         case "election":
             seconds = sum(stage["seconds"] for stage in content["stages"])
             return f"election of {content['node']} {token_text(content['token'])}, {seconds:.3f} s"
-        case "cancel" | "retry" | "redrive" | "redo" | "discard" | "dismiss":
+        case "cancel" | "retry" | "redrive" | "redo" | "discard" | "dismiss-contradiction":
             return f"{content['type']} {content['id']}" + _note(content)
         case "resolve":
             return f"resolve {content['id']} as {content['finding']}" + _note(content)

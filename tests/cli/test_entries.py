@@ -82,7 +82,7 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
     (Place(3, (0, 0), Enqueued(5, 0, 3, 1, "a", "bank", "pay", "", b"{}")), "place a of entry 5: bank pay"),
     (Place(3, (5, 0), Enqueued(6, 0, 3, 1, "a", cancels=True)), "place a of entry 6: cancellation"),
     (Late([LateRow("a", 4, 1, b'"sent"'), LateRow("b", 5, 2, b'"cut of')]), "late success of a, b"),
-    (Dismiss("a", "refunded"), "dismiss a: refunded"),
+    (Dismiss("a", "refunded"), "dismiss-contradiction a: refunded"),
     (Tick(), "tick: advances cluster time"),
     (Retention(3_600_000_000_000, 1000), "retention: 1h or 1,000 finished commands"),
     (Retention(), "retention: unlimited"),

@@ -59,6 +59,7 @@ SPECIFIED = {
     "cluster init", "cluster transfer-leader", "cluster step-down", "node start", "node check-config", "member list",
     "member config", "member add", "member promote", "member remove", "status", "submit", "command list",
     "command show", "command watch", "command cancel", "command redrive", "command resolve", "command discard",
+    "command dismiss",
     "resource list", "resource fences", "resource claim", "resource mode", "proxy", "worker", "wait",
     "node init", "check live", "check ready", "check lag", "check fences", "check quorum-critical", "cluster events",
     "jepsen check", "jepsen replay", "jepsen run",
@@ -398,7 +399,7 @@ def completions(line: str, **variables: str) -> list[str]:
 @pytest.mark.parametrize(
     ("line", "offered"),
     [
-        ("command ", "list show watch cancel retry redrive resolve discard"),
+        ("command ", "list show watch cancel retry redrive resolve discard dismiss"),
         ("submit ", "deliveries ledger"),
         ("submit l", "ledger"),
         ("submit ledger ", "credit debit"),

@@ -25,6 +25,7 @@ ALLOWED: dict[str, str] = {
     "tests/runtime/embedding/test_machine_faults.py::run": "on virtual time, until a pause of the node is over",
     "tests/runtime/embedding/disk/support.py::pass_time": "on virtual time, which it checks",
     "tests/outbox/dispatch/test_isolation.py::slowly": "the same, for some commands, on virtual time",
+    "tests/runtime/sources/test_reading_losses.py::look_up": "a slow ledger's latency, on virtual time",
 }
 """The allowed sleeps, as `file::function`, each with its reason."""
 
