@@ -10,7 +10,7 @@ from ..base.principal import READ, SUBMIT, Principal
 from ..base.replies import Int64, Token
 from ..outbox.state.command_state import CommandState
 from ..raft.reports import Consistency, Read
-from .method import Empty, Query, QueryReply, Timed, View, change, method
+from .method import Query, QueryReply, Timed, View, change, method
 
 LIST_LIMIT_MAX = 1000
 
@@ -234,8 +234,15 @@ class DiscardCommand(CommandRequest):
     """Discard a dead letter or a failed follow-up permanently."""
 
 
-@change("command.dismiss", idempotent=False)
-class DismissContradiction(Timed[Empty]):
+class Dismissal(Struct):
+    """`dismissed` is false if the command had no such finding."""
+
+    id: str
+    dismissed: bool
+
+
+@change("command.dismiss", idempotent=True)
+class DismissContradiction(Timed[Dismissal]):
     """End the finding that a command has taken effect although it had ended as dead, failed or cancelled."""
 
     id: str

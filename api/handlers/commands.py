@@ -52,13 +52,14 @@ from ..commands import (
     CommandRequest,
     Decision,
     DiscardCommand,
+    Dismissal,
     DismissContradiction,
     RedriveCommand,
     ResolveCommand,
     RetryCommand,
 )
 from ..many import REQUEST_KEPT
-from ..method import Empty, serves
+from ..method import serves
 from ..resources import Claimed, ClaimResource
 from ..sources import FindRows, WaitingRows
 from .command_call import CommandCall, SingleCall, unknown_whether
@@ -156,16 +157,17 @@ class CommandCalls:
         self._alone(request, reply, self.resolve, "resolved")
 
     @serves(DismissContradiction)
-    def dismiss(self, request: DismissContradiction, reply: Reply[Empty]) -> None:
+    def dismiss(self, request: DismissContradiction, reply: Reply[Dismissal]) -> None:
         """The command itself may have been forgotten."""
         self.leading()
         check_note(request.note)
         if request.id not in self.machine.contradictions:
-            why = f"no contradiction is on record for {request.id!r}"
-            raise WrongState(why, next_step="fencepost check health --strict")
+            reply(Dismissal(request.id, False), None)
+            return
         unknown = partial(unknown_whether, request.id, "dismissed")
         call, entry = PendingCall(self.loop, reply, request.limit_s, unknown), Dismiss(request.id, request.note)
-        propose(self.loop, entry, applied=lambda: call.answer(Empty()), failed=lambda: call.fail(unknown()))
+        dismissed = partial(call.answer, Dismissal(request.id, True))
+        propose(self.loop, entry, applied=dismissed, failed=lambda: call.fail(unknown()))
 
     def _alone(self, request: _R, reply: Reply[Decision], rule: Callable[[_R, CommandCall], None], word: str) -> None:
         call = SingleCall(self.loop, request, reply, word)

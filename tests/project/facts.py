@@ -126,7 +126,7 @@ KINDS: dict[str, tuple[str, str]] = {
         "`id`, `did`, `definite` (false if only requested), `state`, `attempt`, `error`",
     ),
     "CommandDecisionList": ("the same, with filters", "`action`, `dry_run`, `matched`, `counts`, `items`"),
-    "CommandDismiss": ("`command dismiss`", "id"),
+    "CommandDismiss": ("`command dismiss`", "id, dismissed"),
     "ResourceRelease": ("`resource release`", "resource, owner, token, holder, released, dry_run"),
     "ResourceList": (
         "`resource list`",

@@ -18,6 +18,7 @@ from ....api.commands import (
     RedriveCommand,
 )
 from ....api.many import REQUEST_KEPT, CancelMany, DiscardMany, ManyRequest, RedriveMany, ResolveMany, RetryMany
+from ....api.method import to_wire
 from ....api.status import GetStatus
 from ....base import values
 from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
@@ -159,14 +160,14 @@ def discard(session: Session, note: str, **selection: Any) -> None:
         "fencepost command dismiss order-1001 -o json",
     ),
     help="End the finding that a command has taken effect although it had ended as dead, failed or cancelled. First "
-    "correct what was done because of that ending. The command's state does not change. Exit code 6 if it has no such "
-    "finding.",
+    "correct what was done because of that ending. The command's state does not change.",
 )
 @click.argument("operation_id", metavar="ID")
 @_note
 def dismiss(session: Session, operation_id: str, note: str) -> None:
-    session.ask(DismissContradiction(operation_id, note))
-    session.render.show_text("CommandDismiss", {"id": operation_id}, [f"dismissed: {operation_id}"])
+    body = session.ask(DismissContradiction(operation_id, note))
+    line = f"dismissed: {operation_id}" if body.dismissed else f"there is nothing to dismiss for {operation_id!r}"
+    session.render.show_text("CommandDismiss", to_wire(body), [line])
 
 
 def _run(

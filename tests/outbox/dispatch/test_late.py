@@ -191,7 +191,7 @@ def test_success_that_contradicts_an_operator_is_reported_until_it_is_dismissed(
         world.reply(leader, "command.dismiss", id="slow", note="refunded")
         assert leader.record("slow").rows[-1].note.endswith("; contradiction dismissed: refunded")
         assert contradicted(leader) == []
-        assert world.error(leader, "command.dismiss", id="slow").code == "WRONG_STATE"
+        assert not world.reply(leader, "command.dismiss", id="slow")["dismissed"]
         world.settle_log()
         world.check_equal()
         check(leader.machine)

@@ -96,4 +96,4 @@ def test_contradiction_fails_the_strict_check_until_its_remedy_is_followed(maile
     assert "contradicted by the late success of attempt 1" in mailer.cli(show).stdout
     assert mailer.cli(dismiss).exit_code == 0
     assert mailer.cli("check health --strict").exit_code == 0
-    assert mailer.cli(dismiss).exit_code == 6
+    assert "nothing to dismiss" in mailer.cli(dismiss).stdout

@@ -193,7 +193,7 @@ async def test_dead_letters_are_redriven_resolved_and_discarded(http):
     await reaches(http, "c", "dead")
     assert (await http.post("/v1/commands/a/redrive", json={"note": "n"})).json()["did"] == "redriven"
     assert (await http.post("/v1/commands/b/discard")).json()["state"] == "failed"
-    assert "no contradiction" in (await http.post("/v1/commands/b/dismiss")).text
+    assert (await http.post("/v1/commands/b/dismiss")).json() == {"id": "b", "dismissed": False}
     result = '"result":[0.12345678901234567890123,99999999999999999999999]'
     await http.post("/v1/commands/c/resolve", content=f'{{"as": "done", "note": "n", {result}}}', headers=JSON)
     assert result in (await http.get("/v1/commands/c")).text
