@@ -98,6 +98,8 @@ REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
 STABLE_IDS_LEVEL = 8
 """A follow-up's id depends on its command and ending, so that it is the same after a restore."""
+CONTRADICTIONS_LEVEL = 8
+"""The state lists the commands whose endings a late success has contradicted."""
 RECORDED_LEVEL = 8
 """Only the leader runs a ``SqliteMachine``'s program, if all members ask for that, and the entries hold its SQL."""
 NEWER_RULES_LEVEL = 8

@@ -19,8 +19,9 @@ from ...base.values import suggested
 from ..state.follow_ups import origin_of
 from ..state.loss_table import EFFECT_LOST, ROW_WAS_LOST
 from ..state.record import CommandRecord
+from ..state.state import Contradiction
 from ..status import WARNING_SHARE, Finding, Severity
-from .facts import DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
+from .facts import CallFacts, DispatchFacts, Facts, Hold, ResourceFacts, SourceFacts, Waiting
 from .machine import of_machine, remedy_for_stall
 from .nodes import of_nodes
 
@@ -100,6 +101,10 @@ def _open_decisions(facts: Facts) -> Iterator[Finding]:
     """What waits for a person."""
     for name, cause in facts.lost_effects.items():
         yield Finding("resource", name, Severity.ATTENTION, "lost-effects", *cause)
+    contradicted: dict[str, list[Contradiction]] = {}
+    for each in facts.contradictions:
+        contradicted.setdefault(each.resource, []).append(each)
+    yield from map(_contradicted, contradicted.values())
     for name, resource in facts.resources.items():
         if pause := resource.pause:
             message = f"paused by {pause.by}: {pause.note}".removesuffix(": ")
@@ -142,6 +147,16 @@ def _failed_follow_ups(name: str, resource: ResourceFacts) -> Finding:
     if resource.may_redrive_first:
         remedy = f"fix the cause and run:  {suggested('command redrive', first.operation_id)}; {remedy}"
     return Finding("resource", name, Severity.ATTENTION, "failed-follow-up", message, remedy, first.operation_id)
+
+
+def _contradicted(found: list[Contradiction]) -> Finding:
+    operation_id, resource, ending, is_repeated = found[0]
+    message = f"{operation_id!r} has taken effect, although it had ended as {ending}"
+    message += ", and may do so twice, because it was sent again or replaced" if is_repeated else ""
+    message += f"; {len(found) - 1:,} more such" if len(found) > 1 else ""
+    show, dismiss = suggested("command show", operation_id, "--history"), suggested("command dismiss", operation_id)
+    remedy = f"see:  {show}; correct what was done because of that ending, and then run:  {dismiss}"
+    return Finding("resource", resource, Severity.ATTENTION, "contradicted", message, remedy, operation_id)
 
 
 def _refuses(name: str, resource: ResourceFacts, facts: Facts) -> bool:
@@ -209,7 +224,6 @@ def _of_resource(name: str, resource: ResourceFacts) -> Iterator[Finding]:
 def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
     calls = seen.calls
     found = partial(Finding, "resource", name, message=calls.last_error.message, remedy=calls.last_error.remedy)
-    tolerated = calls.attempts * (DEGRADED_SHARE if calls.was_ok else DEGRADED_SHARE / 2)
     if seen.unreachable:
         yield found(Severity.FAILING, "unavailable")
     elif seen.held:  # Its last calls were made before, on another server.
@@ -217,8 +231,15 @@ def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
             yield Finding("resource", name, Severity.DEGRADED, "held", *seen.held)
     elif (seen.due and seen.target_down) or calls.rejections_in_a_row >= REJECTIONS_IN_A_ROW:
         yield found(Severity.FAILING, "errors")
-    elif seen.breaker_holds or calls.transient_failures > tolerated or (seen.due and calls.last_call_failed):
+    elif seen.breaker_holds or _fail_too_often(calls) or (seen.due and calls.last_call_failed):
         yield found(Severity.DEGRADED, "errors")
+
+
+def _fail_too_often(calls: CallFacts) -> bool:
+    """The share of failures also rises when successes leave the window. That alone degrades no resource."""
+    if calls.was_ok:
+        return calls.has_new_failure and calls.transient_failures > calls.attempts * DEGRADED_SHARE
+    return calls.transient_failures > calls.attempts * DEGRADED_SHARE / 2
 
 
 def _held_by_effects(name: str, seen: DispatchFacts) -> Iterator[Finding]:
