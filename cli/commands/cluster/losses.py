@@ -117,7 +117,7 @@ def _note(row: LostCommand) -> str:
 @click.argument("ids", nargs=-1, metavar="[ID]...")
 @_note_option
 def redo(session: Session, resource: str, ids: tuple[str, ...], note: str) -> None:
-    body = session.ask(RedoEffects(resource, ids, note), timeout_s=TIMEOUT_S)
+    body = session.ask(RedoEffects(resource, ids, note))
     lines = _id_lines("runs again", body.commands, body.redone)
     lines += [f"waits for a scheduled command of its lane: {each}" for each in body.behind_scheduled]
     if body.behind_scheduled:
