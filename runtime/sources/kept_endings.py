@@ -121,8 +121,6 @@ class KeptEndings:
             return self._renamed.ending_for(command, report.state, origin, ending, name)
         if incarnation_of(self._machine, command) <= ending.incarnation:
             return None  # The backup had this follow-up.
-        if own := self._latest.get(command.operation_id):
-            return own
         is_new = name == command.operation_id or (name and name not in self._machine.commands)
         if is_new and report.state is ending.reported:
             # The ids differ if the command had entered this state more often than it has in this log.

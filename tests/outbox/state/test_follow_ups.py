@@ -14,7 +14,7 @@ from fencepost.outbox.state.follow_ups import find_command, follow_ups_of, origi
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.machine import OutboxMachine
-from fencepost.outbox.state.on_end import ENDINGS, OnEndInLane
+from fencepost.outbox.state.on_end import ENDINGS, MACHINE, OnEndInLane
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
 
 from .script import RESOURCE, Script
@@ -262,6 +262,14 @@ def test_stable_id_depends_on_the_command_and_its_ending_and_not_on_the_log():
 
     assert id_of() == id_of(later=True, result=b"2")
     assert len({id_of(), id_of(name="b"), id_of(payload=b"1"), id_of(verdict=AttemptVerdict.FAILED, error="no")}) == 4
+
+
+def test_ending_for_the_state_machine_has_a_positional_id():
+    """The machine remembers a delivered id for a while, and would skip the ending of an identical later command."""
+    script = script_with(level=8)
+    script.write(Definitions(1, [(RESOURCE, "credit", OnEnd(MACHINE, "settle"))]))
+    end(script)
+    assert [is_stable_id(name) for name in script.machine.index_queue] == [False]
 
 
 def test_endings_find_their_follow_ups_while_earlier_ones_leave_the_history():

@@ -5,7 +5,7 @@ import json
 
 from fencepost.outbox.state.follow_ups import follow_ups_of
 from fencepost.outbox.state.on_end import OnEnd
-from fencepost.resources.common.outcomes import failed
+from fencepost.resources.common.outcomes import doubt, failed
 
 from .recovering import SimShop
 
@@ -20,7 +20,7 @@ class Shop(SimShop):
     def __init__(self, *, keep_rows=True, **options):
         super().__init__(keep_rows=keep_rows, **options)
         self.on_end, self.calls, self.refusing, numbers = dict(CHAIN), [], set(), itertools.count(1)
-        self.told = {}
+        self.told, self.doubting = {}, set()
         for resource in self.resources.values():
             apply = resource.inner._apply
             resource.inner._apply = lambda *arguments, apply=apply: self._apply(apply, *arguments)
@@ -33,6 +33,8 @@ class Shop(SimShop):
         self.calls.append((attempt.effect, told["state"], told["result"]) if told else attempt.operation_id)
         if told:
             self.told.setdefault(attempt.operation_id, (attempt.effect, told["state"]))
+        if not self.doubting.isdisjoint((attempt.effect, attempt.operation_id)):
+            return doubt("no answer")
         is_refused = not self.refusing.isdisjoint((attempt.effect, attempt.operation_id))
         return failed("refused") if is_refused else apply(*arguments)
 

@@ -13,7 +13,6 @@ from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import OnEnd, OnEndInLane
-from fencepost.resources.common.outcomes import doubt
 
 from .recovering import sql
 from .reporting import Shop
@@ -94,13 +93,54 @@ def test_follow_up_that_the_lost_log_had_not_delivered_runs(shop):
     assert told(shop) == [("relay", "succeeded"), ("report", "succeeded")]
 
 
-@pytest.mark.parametrize("target", ["db", "cards"])
+@pytest.mark.parametrize("shop", [SHORT], indirect=True)
+def test_ending_counts_as_delivered_however_late_an_operator_resolves_its_command(shop):
+    restore(shop, back_up_while_it_waits(shop, "sent", "mail"), "mail")
+    shop.work(10)
+    shop.call("command.resolve", id="sent", note="checked", **{"as": "done"})
+    assert (shop.states("report"), told(shop)) == (["succeeded"], [("relay", "succeeded"), ("report", "succeeded")])
+
+
+@pytest.mark.parametrize(
+    ("shop", "target"), [({}, "db"), ({}, "cards"), (KEEPING, "cards"), (KEEPING, "mail")], indirect=["shop"]
+)
 def test_doubt_is_not_reported_after_the_success(shop, target):
-    redefine(shop, mail=OnEnd(target, "credit"))
+    redefine(shop, mail=OnEnd(target, "report" if target == "mail" else "credit"))
     restore(shop, back_up_while_it_waits(shop, "sent", "mail"), "mail")
     shop.call("command.resolve", id="sent", note="checked", **{"as": "done"})
     assert [each.state for each in shop.follow_ups("sent")] == ["cancelled", "succeeded"]
-    assert (told(shop), shop.findings()) == ([("credit", "succeeded")], [])
+    assert ([state for _, state in told(shop)], shop.findings()) == (["succeeded"], [])
+
+
+def test_doubt_that_was_reported_before_the_success_counts_as_delivered(shop):
+    redefine(shop, mail=OnEnd("db", "credit"))
+    shop.doubting = {"sent"}
+    saved = back_up_while_it_waits(shop, "sent", "mail")
+    shop.call("command.resolve", id="sent", note="checked", **{"as": "done"})
+    restore(shop, saved, "mail")
+    assert [each.state for each in shop.follow_ups("sent")] == ["succeeded"]
+    assert told(shop) == [("credit", "in-doubt"), ("credit", "succeeded")]
+
+
+def test_doubt_is_reported_after_a_failure_that_this_log_has_reported(shop):
+    redefine(shop, mail=OnEnd("db", "credit"))
+    restore(shop, shop.save_log(), "mail")
+    shop.refusing = {"sent"}
+    submit(shop, "sent", "mail")
+    shop.doubting = {"sent"}
+    shop.call("command.redrive", id="sent")
+    assert told(shop) == [("credit", "failed"), ("credit", "in-doubt")]
+
+
+@pytest.mark.parametrize("shop", [KEEPING], indirect=True)
+def test_follow_up_that_was_in_doubt_is_in_doubt_again(shop):
+    redefine(shop, cards=OnEnd("mail", "report"))
+    saved, shop.doubting = shop.save_log(), {"report"}
+    shop.order("paid", "cards")
+    shop.work(1)
+    shop.restore(saved)
+    shop.work()
+    assert (shop.calls, shop.states("report")) == ([], ["in-doubt"])
 
 
 def test_dropped_follow_up_is_not_reported_itself(shop):
@@ -120,8 +160,12 @@ def test_failure_is_not_reported_after_the_success(shop):
 
 @pytest.mark.parametrize(
     ("shop", "on_end"),
-    [({}, OnEnd("db", "credit")), ({}, OnEnd("cards", "credit", ("in-doubt",))), (KEEPING, OnEnd("cards", "credit"))],
-    ids=["the ledger has no later ending", "no later ending is reported", "no later ending is kept"],
+    [
+        pytest.param({}, OnEnd("db", "credit"), id="the ledger has no later ending"),
+        pytest.param({}, OnEnd("cards", "credit", ("in-doubt",)), id="no later ending is reported"),
+        pytest.param(KEEPING, OnEnd("cards", "credit"), id="no later ending is kept"),
+        pytest.param({}, OnEnd("mail", "report"), id="a later ending would be repeated"),
+    ],
     indirect=["shop"],
 )
 def test_doubt_is_reported_if_it_overwrites_nothing(shop, on_end):
@@ -129,13 +173,13 @@ def test_doubt_is_reported_if_it_overwrites_nothing(shop, on_end):
     shop.call("resource.pause", name="mail")
     submit(shop, "sent", "mail")
     restore(shop, shop.save_log(), "mail")
-    assert told(shop) == [("credit", "in-doubt")]
+    assert told(shop) == [(on_end.effect, "in-doubt")]
 
 
-def test_doubt_that_no_restore_has_caused_is_reported_without_a_ledger(shop, monkeypatch):
+def test_doubt_that_no_restore_has_caused_is_reported_without_a_ledger(shop):
     redefine(shop, mail=OnEnd("cards", "credit"))
     restore(shop, shop.save_log(), "mail")
-    monkeypatch.setattr(shop.resources["mail"].inner, "_apply", lambda *_: doubt("no answer"))
+    shop.doubting = {"sent"}
     submit(shop, "sent", "mail")
     assert told(shop) == [("credit", "in-doubt")]
 
