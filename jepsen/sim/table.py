@@ -35,7 +35,7 @@ class Backup(NamedTuple):
 class Database:
     def __init__(self, chance: Random, time_ns: Callable[[], int], *, keep_rows: bool = False) -> None:
         self.chance = chance
-        self._time_ns = time_ns
+        self.time_ns = time_ns
         self.keep_ns = KEEP_NS if keep_rows else 0
         self.inserted: set[str] = set()
         self._insertions: list[Command] = []
@@ -80,7 +80,7 @@ class Database:
             self.connection.execute(
                 "INSERT INTO fencepost_outbox (operation_id, resource, effect, lane, payload, not_before, deadline, "
                 "created_at) VALUES (?, ?, ?, ?, ?, ?, ?, strftime('%Y-%m-%d %H:%M:%f', ?, 'unixepoch'))",
-                (*command[:4], command.payload.decode(), *times, self._time_ns() // MILLISECOND / 1000),
+                (*command[:4], command.payload.decode(), *times, self.time_ns() // MILLISECOND / 1000),
             )
 
     def cancel(self, operation_id: str, *, in_time: bool) -> None:
@@ -189,6 +189,9 @@ class SimTable(SqliteTable):
         if drawn < database.failing:
             raise ResourceUnavailable("the database did not answer")
         return result
+
+    async def now_ns(self) -> int:
+        return self._database.time_ns()
 
     async def close(self) -> None:
         pass

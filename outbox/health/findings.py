@@ -38,6 +38,8 @@ INACTIVE_NS = 5 * SECOND
 REFILL_NS = 5 * SECOND
 """A source that holds back rows for a resource with nothing to do takes some within this time."""
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+AFTER_CANCELLATION = "cannot be used again after its cancellation"
+"""A part of the error of a row that was written after its id was cancelled. The remedy follows it."""
 _REDO_REMEDY = (
     f"rows with {EFFECT_LOST} go on once their effects are redone or given up; see:  fencepost cluster losses"
 )
@@ -302,8 +304,9 @@ def _of_source(name: str, source: SourceFacts, facts: Facts) -> Iterator[Finding
 
 
 def _row_remedy(error: str) -> str:
-    if ROW_WAS_LOST in error:
-        return error.partition(f"{ROW_WAS_LOST}; ")[2] or REFUSED_REMEDY
+    for cause in (ROW_WAS_LOST, AFTER_CANCELLATION):
+        if cause in error:
+            return error.partition(f"{cause}; ")[2] or REFUSED_REMEDY
     return _REDO_REMEDY if error.startswith(f"{EFFECT_LOST}:") else REFUSED_REMEDY
 
 

@@ -7,6 +7,7 @@ A cancellation is a row of the outbox table (docs/scheduling.md#cancel). The rel
 2. It *sweeps* the table for the rows with that operation id, which takes a scan and is therefore done for many ids at
    once. A command that is still a row is entered in the log and cancelled, so that it has a record and a follow-up.
    If a read meets such a row in a lane, that happens at once, before the rows behind it are submitted.
+   A row that was written after the cancellation is refused instead (see ``late_rows``).
 
 The cancellation is deleted last. After any interruption, the next relay therefore finds it and repeats both steps.
 """
@@ -18,7 +19,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any
+from operator import itemgetter
+from typing import Any, TypeVar
 
 from ...base.levels import CANCEL_IN_DOUBT_LEVEL, METADATA_LEVEL
 from ...base.logs import get_logger
@@ -44,8 +46,12 @@ from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.level import LevelTooLow
 from ...raft.node.loop import RaftLoop
 from .agreement.reused_ids import successors_in_use
-from .table import Row
+from .late_rows import LateRows
+from .rows import notes_of
+from .submitter import stored_error
+from .table import FIRST_ID, Row
 
+T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
 
 WAIT_S = 5
@@ -62,9 +68,11 @@ class Cancellations:
         loop: RaftLoop,
         machine: OutboxMachine,
         service: ClientService,
-        no_repeat: Callable[[Row], object],
+        no_repeat: Callable[[Row], tuple[str, str] | None],
         takes_new_rows: Callable[[], bool],
+        late: LateRows,
     ) -> None:
+        self.late = late
         self._no_repeat = no_repeat
         self._takes_new_rows = takes_new_rows
         self._source = source
@@ -74,6 +82,8 @@ class Cancellations:
         self._service = service
         self.notes: dict[str, str] = {}
         """The cancellations that were read and are still in the table: a note for the history, by operation id."""
+        self._row_ids: dict[str, int] = {}
+        """The highest row id of those cancellations, by operation id."""
         # An operator may have cancelled a command just before the failover, and its row may not be deleted yet.
         recent = islice(reversed(machine.ended), SWEPT_AT_ONCE)
         self.unswept = dict.fromkeys(each.operation_id for each in recent if each.cancel_ns)
@@ -83,15 +93,21 @@ class Cancellations:
         self.awaited_since: int | None = None
         """The monotonic time since which the next read has been awaited, for a due command or after a failure."""
 
-    async def deliver(self, notes: Mapping[str, str], read_ns: int, is_complete: bool = False) -> None:
-        """Cancel these commands. ``read_ns`` is the cluster time before the read that found the cancellations.
+    async def deliver(self, found: Sequence[Sequence[Any]], rows: list[Row], read_ns: int, is_complete: bool) -> None:
+        """Cancel the commands of these (row id, operation id, error). ``rows`` has those that were read in full.
 
-        ``is_complete`` says that the table has no others. It may have lost some that were delivered earlier.
+        ``read_ns`` is the cluster time before the read that found the cancellations. ``is_complete`` says that the
+        table has no others. It may have lost some that were delivered earlier.
         """
-        notes = self._with_successors(notes)
+        notes = self._with_successors(notes_of(self._source, found))
+        row_ids = self._with_successors({name: row_id for row_id, name, _ in sorted(found, key=itemgetter(0))})
         for name in self.notes.keys() - notes.keys() if is_complete else ():
             del self.notes[name]
+        if is_complete:
+            self._row_ids.clear()
+        self._row_ids |= {name: max(row_ids[name], self._row_ids.get(name, FIRST_ID)) for name in notes}
         self.notes.update(notes)
+        self.late.date(rows)
         self.unswept.update(dict.fromkeys(notes))
         await self._cancel(list(notes))
         self.read_ns, self.awaited_since = read_ns, None
@@ -105,9 +121,35 @@ class Cancellations:
             await self._cancel_archived(list(notes))
         finally:
             for name in notes:
-                self.notes.pop(name, None)
+                self._forget(name)
 
-    def _with_successors(self, notes: Mapping[str, str]) -> Mapping[str, str]:
+    def _forget(self, name: str) -> None:
+        self.notes.pop(name, None)
+        self._row_ids.pop(name, None)
+
+    def withdraws(self, row: Row) -> bool:
+        """Whether a delivered cancellation is this row, or stands after it. The relay's thread may call this."""
+        return row.operation_id in self._row_ids and row.id <= self._row_ids[row.operation_id]
+
+    def why_refused(self, row: Row) -> tuple[str, str] | None:
+        """The code and the text of the error for a row that must be neither submitted nor deleted as a repeat."""
+        return self._no_repeat(row) or (self.late.error(row) if self._is_late(row) else None)
+
+    def _is_late(self, row: Row) -> bool:
+        return self.late.is_late(row, self._row_ids.get(row.operation_id))
+
+    async def late_among(self, rows: Sequence[Row]) -> dict[Row, str]:
+        """The rows that were written after their id's cancellation, with the error to store, if there is one."""
+        late = {}
+        for row in rows:
+            if self._service.is_archived(row.operation_id):
+                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+            if self._is_late(row):
+                # A read deals with the ids of lost rows, which it may have to rename.
+                late[row] = "" if row.was_late or self._no_repeat(row) else stored_error(*self.late.error(row))
+        return late
+
+    def _with_successors(self, notes: Mapping[str, T]) -> Mapping[str, T]:
         """The application knows a renamed row only by its original id."""
         successors = partial(successors_in_use, self._machine, takes_new_rows=self._takes_new_rows())
         return {each: note for name, note in notes.items() for each in (name, *successors(name))}
@@ -191,7 +233,7 @@ class Cancellations:
     async def swept(self, names: Iterable[str]) -> None:
         for name in names:
             self.unswept.pop(name, None)
-            self.notes.pop(name, None)
+            self._forget(name)
 
     async def _cancel(self, names: Sequence[str]) -> None:
         # Go from the last command of a lane to the first, so that cancelling one does not let the next one start.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -30,11 +30,12 @@ from .agreement.store import CounterpartStore
 from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
 from .kept import KeptRows
+from .late_rows import LateRows, Written
 from .relay import Relay, RelayProgress
 from .restoration import Restoration
 from .reused_rows import ReusedRows
 from .submitter import BatchSubmitter
-from .table import Owner, Table, qualified
+from .table import Owner, Row, Table, qualified
 
 _LOG = get_logger("fencepost.sources")
 
@@ -77,6 +78,8 @@ class SourceCoordinator(LoopObserver):
         self._machine = machine
         self._cancellations: dict[str, Cancellations] = {}
         """By source, for the current term. They outlast a relay that a reload restarts."""
+        self._dated: dict[str, Written] = {}
+        """What the sources' :class:`LateRows` share."""
         self._runtime: LoopRuntime | None = None
         self._tenure: Leadership | None = None
         self._restoration: Restoration | None = None
@@ -121,6 +124,7 @@ class SourceCoordinator(LoopObserver):
             self.stopped()
             self._tenure = tenure
             self._cancellations.clear()
+            self._dated.clear()
             self._gate.cleared_ns, self._gate.late_source = 0, ""
         if tenure is None:
             return
@@ -228,14 +232,19 @@ class SourceCoordinator(LoopObserver):
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
         source, records, now_ns = self.sources[name], self.records, self._effects.now_ns
         no_repeat, parts = partial(self._gate.why_no_repeat, name), (tenure, self._loop, self._machine, self._service)
-        submitter = BatchSubmitter(
-            self._service, now_ns, lambda: tenure.authority.valid() and not self._gate.halt(), no_repeat
-        )
         if name not in self._cancellations:
+            late = LateRows(name, self._machine, tenure.token, self._dated)
             self._cancellations[name] = Cancellations(
-                name, *parts, no_repeat, lambda: new_rows_key(name) in records.applied
+                name, *parts, no_repeat, lambda: new_rows_key(name) in records.applied, late
             )
         cancellations = self._cancellations[name]
+        submitter = BatchSubmitter(
+            self._service,
+            now_ns,
+            lambda: tenure.authority.valid() and not self._gate.halt(),
+            cancellations.why_refused,
+            partial(self._awaits_other_sources, cancellations),
+        )
         restoration = Restoration(tenure, self._loop, self._machine, self._gate)
         if name in self._gate.unread:
             restoration = self._restoration = self._restoration or restoration
@@ -245,6 +254,21 @@ class SourceCoordinator(LoopObserver):
         relay = Relay(name, source.connect, owner, self._known_effects, *helpers, loop)
         self._running[name] = relay, SourceHealth(name, relay.progress, now_ns(), exchange)
         self.runtime.run(relay.run, _ended)
+
+    def _awaits_other_sources(self, own: Cancellations, rows: Iterable[Row]) -> bool:
+        """Whether a row looks like a repeat, but a source that was read earlier may have cancelled its id since.
+
+        The source with the oldest read waits for nobody, so two sources never wait for each other.
+        """
+        behind = [name for name in self._running if self._cancellations[name].read_ns < own.read_ns]
+        if not behind or self._effects.now_ns() >= own.read_ns + WAIT_S * SECOND:
+            return False
+        if not any(map(own.late.may_turn_out_late, rows)):
+            return False
+        awaited = [name for name in behind if not self.is_unavailable(name)]
+        for name in awaited:
+            self.runtime.run(self.relay(name).wake, _ended)
+        return bool(awaited)
 
     async def stamp_before_stop(self) -> None:
         """Store the last endings, and new stamps unless a successor is waiting to take over unfinished commands."""

@@ -64,6 +64,7 @@ from .table import (
     SEIZE,
     STAMP_COLUMNS,
     TEXT_BYTES_MAX,
+    WAS_LATE,
     Kept,
     Location,
     Owner,
@@ -122,8 +123,9 @@ _CREATED = "coalesce(date_part('epoch', created_at), 0) AS created"
 _BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,{{added}} {_CREATED},
     sum(octet_length(payload::text)) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) AS total FROM fencepost_outbox o"""
 _FITS = f"total - octet_length(payload) < {BATCH_BYTES}"
-_ROWS_OF = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE
-    ORDER BY id LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS}"""
+_ROWS_OF = f"""SELECT {_ROW}, (SELECT {WAS_LATE} FROM fencepost_outbox r WHERE r.id = batch.id LIMIT 1) IS TRUE
+    FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE ORDER BY id LIMIT {BATCH_ROWS})
+    AS batch WHERE {_FITS}"""
 _FINGERPRINT = f"{_FILES} + extract(epoch FROM pg_postmaster_start_time())::bigint"
 """Changes when the table or a partition is replaced, and when the server restarts."""
 
@@ -263,6 +265,10 @@ class PostgresTable:
 
     async def sight(self, *, watch: bool) -> Sighting:
         return (await sight(self._connection, watch=watch))._replace(shows_users=True)
+
+    async def now_ns(self) -> int:
+        [(now_s,)] = await self._connection.fetch("SELECT date_part('epoch', clock_timestamp())")
+        return round(float(now_s) * 1e9)
 
     async def owner(self) -> Owner | None:
         return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)

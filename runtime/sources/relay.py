@@ -23,7 +23,7 @@ from .agreement.exchange import Exchange
 from .cancellations import Cancellations
 from .pace import Pace
 from .reused_rows import ReusedRows
-from .rows import command_of, marked, notes_of
+from .rows import command_of, marked
 from .settings import as_source
 from .submitter import Batch, BatchSubmitter, Outcome, Submission
 from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, TableChanged, qualified, run_on
@@ -153,6 +153,8 @@ class Relay:
         if self._table.server:
             self._cancellations.read_ns = 0  # The next server may have cancellations that the last one lacked.
         await self.exchange.begin(self._table, self._owner, self._effects)
+        self._cancellations.late.offered.update(self.exchange.offered)
+        await self._compare_clocks()
         self._rewind()
         self._search_all = True
         window, time = self._submitter.window, asyncio.get_running_loop().time
@@ -188,6 +190,12 @@ class Relay:
             if not found:
                 await self._table.wait(empty_reads)
 
+    async def _compare_clocks(self) -> None:
+        """Only a difference that the time of the query cannot explain counts."""
+        before_ns, database_ns = self._submitter.now_ns(), await self._table.now_ns()
+        lag_ns = min(max(0, before_ns - database_ns), self._submitter.now_ns() - database_ns)
+        self._cancellations.late.clock_lag_ns = lag_ns
+
     async def step(self) -> tuple[int, bool, bool]:
         """Relay one batch. Returns its size, whether more rows may be ready, and whether it took a due row."""
         skipped = self._skipped = self._submitter.window.skipped
@@ -218,7 +226,6 @@ class Relay:
             return 0, False, False
         self.progress.relayed += len(outcome.committed)
         self.progress.relayed_ns |= dict.fromkeys((row.resource for row in outcome.committed), self._submitter.now_ns())
-        self.progress.errors += len(outcome.refused)
         self._undeleted.update(row[:2] for row in outcome.committed)
         self._effect_lost -= {row.id for row in outcome.committed}
         self._effect_lost |= {row.id for row, error in outcome.refused if error.startswith(EFFECT_LOST)}
@@ -238,8 +245,7 @@ class Relay:
         self._unmarked |= {
             qualified(row.resource, row.lane) for row, _ in outcome.refused if row.lane and row.id not in settled
         }
-        for row, error in outcome.refused[:1]:
-            _LOG.warning("rows_refused", source=self._name, rows=len(outcome.refused), first=row.id, error=error)
+        self._report(outcome.refused)
         now_ns, committed = self._submitter.now_ns(), {row.id for row in outcome.committed}
         taken = (each.command for row, each in batch if row.id in committed and isinstance(each, Submission))
         return len(rows), more, any(command.not_before_ns <= now_ns for command in taken)
@@ -263,9 +269,11 @@ class Relay:
         A cancelled row in a lane is not left to the sweep. The database could lose the cancellation before then, and
         the row would run after the later rows of its lane.
         """
-        notes = self._cancellations.notes
-        cancelled = [row for row in rows if row.operation_id in notes and not row.is_cancellation]
-        rows = [row for row in rows if row.operation_id not in notes]
+        if not self._cancellations.notes:
+            return rows
+        withdraws = self._cancellations.withdraws
+        cancelled = [row for row in rows if withdraws(row) and not row.is_cancellation]
+        rows = [row for row in rows if not withdraws(row)]
         if not any(row.lane for row in cancelled):
             return rows
         if await self._submit([], False) is None:  # A halted cluster must not take these rows either.
@@ -296,7 +304,8 @@ class Relay:
 
     async def _deliver(self, rows: list[Row], more: bool, read_ns: int) -> None:
         """Deliver every cancellation that had committed when ``rows`` were read, before any of them is submitted."""
-        found: list[Sequence[Any]] = [(row.id, row.operation_id, None) for row in rows if row.is_cancellation]
+        requests = [row for row in rows if row.is_cancellation]
+        found: list[Sequence[Any]] = [(row.id, row.operation_id, None) for row in requests]
         # A read that has reached the end of the table has seen all new cancellations. Any other may have missed some.
         again, self._search_all = self._search_all, False
         if again:
@@ -305,7 +314,7 @@ class Relay:
             found += await self._table.cancellations(again=again)
         self._delivered.update(row_id for row_id, *_ in found)
         if found or (again and self._cancellations.notes) or self._cancellations.awaited_since is not None:
-            await self._on_node(self._cancellations.deliver, notes_of(self._name, found), read_ns, again)
+            await self._on_node(self._cancellations.deliver, found, requests, read_ns, again)
         else:
             self._cancellations.read_ns = read_ns  # Nothing waits for it, so the node's loop need not be woken.
 
@@ -314,6 +323,7 @@ class Relay:
         cancellations, time = self._cancellations, asyncio.get_running_loop().time
         names = await self._on_node(cancellations.to_sweep)
         finished, requests, after = set(names), list[Row](), FIRST_ID
+        await self._compare_clocks()
         self._sweeps.begin()
         while True:
             started = time()
@@ -323,13 +333,28 @@ class Relay:
                 break
             after = rows[-1].id
             requests += [row for row in rows if row.is_cancellation and row.id in self._delivered]
-            _, unfinished = await self._take_cancelled([row for row in rows if not row.is_cancellation])
+            rows = [row for row in rows if not row.is_cancellation]
+            untaken = [row for row in rows if row[:2] not in self._undeleted]
+            late = await self._on_node(cancellations.late_among, untaken)
+            finished -= await self._refuse([(row, error) for row, error in late.items() if error])
+            _, unfinished = await self._take_cancelled([row for row in rows if row not in late])
             finished -= unfinished
         finished = await self._on_node(cancellations.honoured, finished)
         finished -= await self._delete([row for row in requests if row.operation_id in finished])
         await self._on_node(cancellations.swept, finished)
         self._sweep_at = time() + max(self._sweeps.rest_s, 0 if len(finished) == len(names) else SURVEY_S)
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
+
+    async def _refuse(self, refused: list[tuple[Row, str]]) -> set[str]:
+        """Returns the operation ids of the rows that are locked or have changed, and so have not got their errors."""
+        settled = await self.exchange.settle(self._table, [], refused, None)
+        self._report([(row, error) for row, error in refused if row.id in settled])
+        return {row.operation_id for row, _ in refused if row.id not in settled}
+
+    def _report(self, refused: Sequence[tuple[Row, str]]) -> None:
+        self.progress.errors += len(refused)
+        for row, error in refused[:1]:
+            _LOG.warning("rows_refused", source=self._name, rows=len(refused), first=row.id, error=error)
 
     async def _take_cancelled(self, rows: list[Row]) -> tuple[list[Row] | None, set[str]]:
         """Enter these rows' commands in the log, cancelled, and delete the rows.
@@ -384,7 +409,8 @@ class Relay:
             valid = [(row, each.command) for row, each in decoded if isinstance(each, Submission)]
             if not valid or not await self._on_node(self._submitter.would_accept, valid[0][1]):
                 return
-            if not await table.settle([], [(valid[0][0], marked(note))]):
+            # A cancellation withdraws only the rows up to its own.
+            if not await table.settle([], [(valid[-1][0], marked(note))]):
                 raise Busy(f"the row of {operation_id!r} is locked or has just changed", next_step="retry")
         finally:
             self._search_all, self._sweep_at = True, 0  # Also after a failure, which may have left the mark.

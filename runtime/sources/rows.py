@@ -17,6 +17,7 @@ from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check
 from .handler_rows import REDONE
 from .table import CANCELLED, METADATA_CHARACTERS_MAX, Row
 
+THROUGH_SOURCE = "cancelled through source"
 _UNDECODED = re.compile(r"[\udc80-\udcff]")
 _UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
 """Matches a Unix timestamp. An integer needs nine or ten digits, because eight digits are a date such as 20260131."""
@@ -49,7 +50,7 @@ def marked(note: str) -> str:
 
 
 def note_of_source(source: str) -> str:
-    return f"cancelled through source {source!r}"
+    return f"{THROUGH_SOURCE} {source!r}"
 
 
 def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sqlite3
+import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -46,6 +47,7 @@ from .table import (
     STAMP_DEFINITIONS,
     STAMP_TYPES,
     TEXT_BYTES_MAX,
+    WAS_LATE,
     Kept,
     Location,
     Owner,
@@ -237,6 +239,9 @@ class SqliteTable:
 
     async def sight(self, *, watch: bool) -> Sighting:
         return await asyncio.wrap_future(self._thread.submit(sight, self._name, self._path, watch=watch))
+
+    async def now_ns(self) -> int:
+        return time.time_ns()
 
     async def owner(self) -> Owner | None:
         found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)
@@ -447,7 +452,8 @@ class SqliteTable:
         def work(database: sqlite3.Connection) -> list[Row]:
             self._select = _SELECT_ADDED if _is_migrated(database) else _SELECT
             parameters = after, json.dumps(list(operation_ids))
-            return self._batch(database.execute(f"{self._select} {_ROWS_OF}", parameters))[0]
+            found, _ = self._fetch(database.execute(f"{self._select}, {WAS_LATE} {_ROWS_OF}", parameters))
+            return [Row(each[0], hash(each[:-1]), *each[1:-1])._replace(was_late=bool(each[-1])) for each in found]
 
         self._owner = owner
         return await self._transact(work, write=False)

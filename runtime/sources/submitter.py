@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -41,8 +41,13 @@ class BatchSubmitter:
         now_ns: Callable[[], int],
         leading: Callable[[], bool],
         no_repeat: Callable[[Row], tuple[str, str] | None] = lambda _: None,
+        must_wait: Callable[[Iterable[Row]], bool] = lambda _: False,
     ) -> None:
-        """``no_repeat`` gives the code and the text of the error for a row that must not be deleted as a repeat."""
+        """``no_repeat`` gives the code and the text of the error for a row that must not be deleted as a repeat.
+
+        ``must_wait`` says that this cannot be decided yet for one of the rows.
+        """
+        self._must_wait = must_wait
         self._no_repeat = no_repeat
         self.window = Window(service.admission)
         self.now_ns = now_ns
@@ -56,7 +61,7 @@ class BatchSubmitter:
         resubmitting the batch preserves the order.
         """
         await self._wait_for_room([each.command for _, each in batch if isinstance(each, Submission)])
-        if not self._leading():
+        if not self._leading() or self._must_wait(row for row, _ in batch):
             return None
         outcome, now_ns = Outcome([], []), self.now_ns()
         admits = partial(self.window.admits, batch=Admitted(), now_ns=now_ns, more=more)
@@ -70,7 +75,7 @@ class BatchSubmitter:
                 await asyncio.sleep(0)
             # Such rows are refused even in a blocked lane, so that the operator need not find them one by one.
             if isinstance(submission, Submission) and (reused := self._no_repeat(row)):
-                outcome.refused.append((row, _stored(*reused)))
+                outcome.refused.append((row, stored_error(*reused)))
                 blocked.add((row.resource, row.lane))
                 continue
             if blocked and row.lane and (row.resource, row.lane) in blocked:
@@ -88,7 +93,7 @@ class BatchSubmitter:
                 else:
                     error = OperationIdReused(f"operation id {row.operation_id!r} belongs to an earlier row")
             if error is not None:
-                outcome.refused.append((row, _stored(error.code, error.message)))
+                outcome.refused.append((row, stored_error(error.code, error.message)))
                 blocked.add((row.resource, row.lane))
         if not self._leading():
             return None
@@ -101,7 +106,7 @@ class BatchSubmitter:
             if answer.status == AnswerStatus.DONE:
                 outcome.committed.append(row)
             elif answer.status == AnswerStatus.REFUSED:
-                outcome.refused.append((row, _stored(answer.code, answer.detail)))
+                outcome.refused.append((row, stored_error(answer.code, answer.detail)))
             elif answer.code != "BUSY":
                 return None
             # Admission also refuses the rest of a lane. Only the lane's first refusal says which limit is reached.
@@ -129,6 +134,6 @@ class BatchSubmitter:
         return self.window.resume(self.now_ns(), anyway=anyway)
 
 
-def _stored(code: str, message: str) -> str:
+def stored_error(code: str, message: str) -> str:
     """Format an error for the table as ASCII, which a database of any encoding can hold."""
     return f"{code}: {message[:1000]}".replace("\0", r"\x00").encode("ascii", "backslashreplace").decode()

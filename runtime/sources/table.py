@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from ...base.backoff import backoff
 from ...base.errors import ConfigurationError, NotFound, OperationIdReused, StaleLeader, WrongCluster
 from ...base.metadata import BYTES_MAX
+from ...outbox.health.findings import AFTER_CANCELLATION
 from ...outbox.sighting import Sighting
 from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
 from ...outbox.state.loss_table import EFFECT_LOST, ROW_WAS_LOST
@@ -45,6 +46,7 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
 RETRIED = f"""(error LIKE '{NotFound.code}:%' OR error LIKE '{EFFECT_LOST}:%'
     OR error LIKE '{OperationIdReused.code}:% {ROW_WAS_LOST}%')"""
 """The refusals whose cause lies in the cluster and not in the row. Each claim clears them."""
+WAS_LATE = f"(error LIKE '{OperationIdReused.code}:% {AFTER_CANCELLATION}%')"
 CANCELLATION = ("", "cancel")
 """The resource and the effect of a row that cancels a command.
 
@@ -160,6 +162,8 @@ class Row(NamedTuple):
     metadata: str | None = None
     created_s: float = 0.0
     """When the row was inserted. An older database gives out a row id again, but not with the same time."""
+    was_late: bool = False
+    """Whether the row is refused as written after its id's cancellation. Only :meth:`Table.rows_of` finds such rows."""
 
     @property
     def is_cancellation(self) -> bool:
@@ -305,6 +309,9 @@ class Table(Protocol):
 
     async def sight(self, *, watch: bool) -> Sighting:
         """Which database this is, and with ``watch`` who uses it. Writes nothing. Only a drill calls this, first."""
+
+    async def now_ns(self) -> int:
+        """The time on the clock that gives rows their ``created_s``."""
 
     async def owner(self) -> Owner | None:
         """The leader that claimed the table last, if any."""

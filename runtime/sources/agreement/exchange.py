@@ -72,6 +72,8 @@ class Exchange:
         """The server on which the table was last compared."""
         self.tried_ns = 0
         """When the latest comparison began that has succeeded or failed."""
+        self.offered: Collection[int] = ()
+        """``SourceState.offered`` as of the latest comparison."""
         self._serial = 0
         """The highest serial that the table may have."""
         self.missing_migration = ""
@@ -91,6 +93,7 @@ class Exchange:
         started_ns, resources = self._now_ns(), set[str]()
         try:
             source = await table.state()
+            self.offered = source.offered
             actions = await self._on_node(self._compare, source, None)
             while actions:
                 match actions.pop(0):

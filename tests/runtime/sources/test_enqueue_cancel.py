@@ -94,7 +94,7 @@ async def test_id_of_a_cancelled_command_stays_cancelled_and_an_unknown_id_stays
             enqueue(connection, "cards", "charge", 1, id="used")
             enqueue(connection, "cards", "charge", 2, id="free")
             enqueue(connection, "cards", "charge", 3, id="used")
-        await eventually_async(lambda: shop.charged == [2] and shop.errors() == ["OPERATION_ID_REUSED"])
+        await eventually_async(lambda: shop.charged == [2] and shop.errors() == ["OPERATION_ID_REUSED"] * 2)
         assert await states(shop, "used") == ["cancelled"]
 
 

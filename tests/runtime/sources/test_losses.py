@@ -711,7 +711,8 @@ def test_cancellation_that_is_lost_before_its_deletion_is_listed_and_hits_no_new
     shop.order("expire-7", "mail", in_s=100)
     shop.work(4)
     assert shop.losses() == [("cancellation" if row_survives else "row", "expire-7")]
-    assert ("stay cancelled" in shop.findings()[0].remedy, not shop.refused()) == (row_survives, row_survives)
+    assert any("stay cancelled" in each.remedy for each in shop.findings()) == row_survives
+    assert shop.refused() == {"expire-7": "OPERATION_ID_REUSED"}
 
 
 def test_row_whose_new_id_is_undone_by_a_second_failover_is_lost_too(shop):
