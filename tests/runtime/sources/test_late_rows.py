@@ -200,6 +200,24 @@ def test_only_the_late_row_stays_wherever_the_leader_dies(sim, steps):
     assert (sim.database.operation_ids(), sim.refused(), state(sim, "renew")) == (["renew"], REFUSED, "cancelled")
 
 
+@pytest.mark.parametrize("level", [3, 5, 7])
+@pytest.mark.parametrize("by", ["row", "operator"])
+def test_lower_feature_levels_tell_the_rows_apart_too(level, by):
+    with working_shop(level=level) as sim:
+        order(sim)
+        sim.run_until(lambda: "renew" in sim.node("n1").machine.commands)
+        sim.database.failing = 2  # The next leader finds the row undeleted.
+        sim.kill("n1")
+        sim.work()
+        cancel(sim, by)
+        sim.database.failing = 0
+        sim.work()
+        assert (sim.database.operation_ids(), state(sim, "renew")) == ([], "cancelled")
+        order(sim)
+        sim.work()
+        assert sim.refused() == REFUSED
+
+
 def test_row_after_the_cancellation_of_an_unknown_id_is_refused_and_not_cancelled(sim):
     cancel(sim, "row")
     sim.order("renew", "cards")
@@ -323,3 +341,22 @@ def test_cancellation_that_is_repeated_after_a_restore_leaves_the_refused_row(si
     cancel(sim, "operator")
     sim.work()
     assert sim.refused() == REFUSED
+
+
+@pytest.mark.parametrize("sim", [False], indirect=True)
+@pytest.mark.parametrize("by", ["row", "operator"])
+@pytest.mark.parametrize("is_in_backup", [False, True])
+def test_operator_enqueues_lost_work_again_after_a_restore_and_then_repeats_its_cancellation(sim, by, is_in_backup):
+    saved = sim.save_log()
+    order(sim)
+    sim.work()
+    saved = sim.save_log() if is_in_backup else saved
+    cancel(sim, by)
+    sim.work()
+    sim.put_log(saved)
+    sim.recover(2)
+    order(sim)
+    sim.work()
+    cancel(sim, by)
+    sim.call("cluster.accept")
+    assert is_quiet(sim)
