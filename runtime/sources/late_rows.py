@@ -66,7 +66,7 @@ class LateRows:
         if cancellation_id is not None and row.id <= cancellation_id:
             return False
         if row.was_late:
-            return True  # An operator who repeats the cancellation after a restore does not mean this row.
+            return True  # The cancellation that showed it may have left the table, and the log's time is later.
         command = self._state.commands.get(row.operation_id)
         if cancellation_id is not None:
             return command is None or not self._is_own(row, command)

@@ -11,6 +11,7 @@ from fencepost import OperationIdReused, enqueue, enqueue_cancel
 from fencepost.api.commands import CancelCommand
 from fencepost.base.units import SECOND
 from fencepost.runtime.sources.handler_rows import REDONE
+from fencepost.runtime.sources.rows import marked
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.testing import enqueued
 
@@ -245,6 +246,32 @@ def test_operator_cancels_every_waiting_row_of_an_id(sim):
     cancel(sim, "operator")
     sim.work()
     assert (sim.database.operation_ids(), state(sim, "renew")) == (["invalid"], "cancelled")
+
+
+def test_row_stays_refused_although_it_is_older_than_the_entry_of_an_operators_cancellation(sim):
+    sim.kill("n1")
+    order(sim)
+    sql(sim, f"UPDATE fencepost_outbox SET error = '{marked('unwanted')}'")  # The leader died just after this step.
+    order(sim)
+    for _ in range(2):
+        sim.work()
+        assert (sim.refused(), state(sim, "renew")) == (REFUSED, "cancelled")
+        sim.kill("n1")
+    sim.work()
+
+
+def test_own_row_is_a_repeat_even_if_the_cancellation_cannot_be_dated(sim):
+    order(sim)
+    sim.run_until(lambda: "renew" in sim.node("n1").machine.commands)
+    sim.database.failing = 2
+    sim.work()
+    sim.recover(2)
+    sim.work()
+    cancel(sim, "operator")
+    assert sim.database.operation_ids() == ["renew"]
+    sim.database.failing = 0
+    sim.work()
+    assert (sim.database.operation_ids(), bool(sim.node("n1").machine.commands["renew"].cancel_ns)) == ([], True)
 
 
 @pytest.mark.parametrize("by", ["row", "operator"])
