@@ -1,13 +1,14 @@
 """An application's database, and a node that relays from it."""
 
 import sqlite3
-from contextlib import ExitStack, asynccontextmanager, closing
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from typing import Any
 
 import psycopg
 import pytest
 
 from fencepost import Node, Outbox
+from fencepost.api.commands import GetCommand
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.config.cluster_files import client_address, write_cluster
 from fencepost.runtime.sources.settings import PostgresSource, SqliteSource
@@ -99,6 +100,28 @@ class Shop:
             return status if expected.items() <= status.items() else None
 
         return await eventually_async(look, within_s=30, what=f"a source with {expected}")
+
+
+@contextmanager
+def transaction(shop):
+    shop.execute("BEGIN" if shop.url else "BEGIN IMMEDIATE")
+    yield shop.connection
+    shop.execute("COMMIT")
+
+
+async def emptied(shop):
+    await eventually_async(lambda: not shop.errors(), what="an empty table")
+
+
+async def states(shop, *names):
+    return [(await shop.client.ask(GetCommand(name))).state for name in names]
+
+
+async def reaches(shop, name, state):
+    async def look():
+        return await states(shop, name) == [state]
+
+    await eventually_async(look, what=f"{name} is {state}")
 
 
 only_postgres = pytest.mark.parametrize("shop", [pytest.param("postgres", marks=pytest.mark.endure)], indirect=True)

@@ -3,7 +3,7 @@
 import asyncio
 import sqlite3
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -37,28 +37,13 @@ from fencepost.testing import enqueued
 from fencepost.transport.client.command import Command
 
 from ...waiting import eventually_async
-from .support import BOOKS, only_postgres, only_sqlite
+from .support import BOOKS, emptied, only_postgres, only_sqlite, reaches, states, transaction
 
 pytestmark = pytest.mark.slow
 
 MONTH = timedelta(days=30)
 PAST = datetime(2020, 1, 1, tzinfo=UTC)
 WAITS = "wait_for_cancellations = true\n"
-
-
-@contextmanager
-def transaction(shop):
-    shop.execute("BEGIN" if shop.url else "BEGIN IMMEDIATE")
-    yield shop.connection
-    shop.execute("COMMIT")
-
-
-async def emptied(shop):
-    await eventually_async(lambda: not shop.errors(), what="an empty table")
-
-
-async def states(shop, *names):
-    return [(await shop.client.ask(GetCommand(name))).state for name in names]
 
 
 async def test_command_is_cancelled_in_the_cluster_and_as_a_row_and_other_ids_are_ignored(shop):
@@ -323,13 +308,6 @@ async def test_running_attempt_decides_and_none_follows(shop, failure, state):
         end.set()
         await reaches(shop, "a", state)
     assert shop.charged == [1]
-
-
-async def reaches(shop, name, state):
-    async def look():
-        return await states(shop, name) == [state]
-
-    await eventually_async(look, what=f"{name} is {state}")
 
 
 @only_sqlite

@@ -4,6 +4,7 @@ import asyncio
 import json
 import sqlite3
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
@@ -18,11 +19,11 @@ from fencepost.testing import enqueued
 from ...cli.running import run
 from ...waiting import eventually_async
 from .recovering import sql, state, working_shop
-from .support import only_postgres, only_sqlite
-from .test_enqueue_cancel import MONTH, emptied, reaches, transaction
+from .support import emptied, only_postgres, only_sqlite, reaches, transaction
 
 pytestmark = pytest.mark.slow
 
+MONTH = timedelta(days=30)
 REUSED = "OPERATION_ID_REUSED"
 REFUSED = {"renew": REUSED}
 REMEDY = "give the row a new operation_id and set its error to NULL, or delete it"
