@@ -68,7 +68,7 @@ class ListLosses(Query[LossPage], kw_only=True):
     details: bool = False
 
 
-@method("cluster.check_losses", READ)
+@method("cluster.check_losses", READ, while_held=False)
 class CheckLosses(Timed[Empty]):
     """Look for the losses of the source or resource `name`, or of all, in reads that are newer than this request.
 
@@ -104,7 +104,7 @@ class Accepted(Struct):
     takes_new_rows: list[str] = []
 
 
-@change("cluster.accept", idempotent=True, while_halted=True)
+@change("cluster.accept", idempotent=True, while_halted=True, while_held=False)
 class AcceptLoss(Timed[Accepted]):
     """End the log's disagreements with the source or resource `name`, or with all. What was lost stays lost.
 
@@ -138,7 +138,7 @@ class Redone(Struct):
     behind_scheduled: list[str] = []
 
 
-@change("cluster.redo", idempotent=True)
+@change("cluster.redo", idempotent=True, while_held=False)
 class RedoEffects(Timed[Redone]):
     """Execute the commands again whose effects `resource` has lost: those in `ids`, or all that are still wanted.
 

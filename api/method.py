@@ -59,7 +59,10 @@ class Method(NamedTuple):
     changes that withdraw something, and those that an operator needs in order to end the halt.
     """
     while_held: bool = True
-    """Whether a held cluster serves the method. Its leases would have higher tokens than those of the old cluster."""
+    """Whether a held cluster serves the method.
+
+    It compares no database with its log, and grants no lease, whose token would pass those of the old cluster.
+    """
     while_stalled: bool = False
     """Whether a leader that applies nothing serves the method, as long as it has missed no change of credentials."""
 
@@ -156,9 +159,19 @@ def method(name: str, right: str, consistency: Consistency | None = None, **flag
     return define
 
 
-def change(name: str, *, idempotent: bool, while_halted: bool = False) -> Callable[[_Class], _Class]:
+def change(
+    name: str, *, idempotent: bool, while_halted: bool = False, while_held: bool = True
+) -> Callable[[_Class], _Class]:
     """Define a method with which an operator changes something."""
-    return method(name, OPERATE, audited=True, writes=True, idempotent=idempotent, while_halted=while_halted)
+    return method(
+        name,
+        OPERATE,
+        audited=True,
+        writes=True,
+        idempotent=idempotent,
+        while_halted=while_halted,
+        while_held=while_held,
+    )
 
 
 def serves(request: type[Request[Any]]) -> Callable[[_Handler], _Handler]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ..base.errors import Busy, NotFound
+from ..base.errors import Busy, NotFound, WrongState
 from ..base.replies import Reply
 from ..outbox.requests import Connection
 from ..outbox.status import Cause
@@ -80,7 +80,8 @@ class CallRouter:
             if not request.rule().while_halted and (halt := self._halt()):
                 raise Busy(f"the cluster has halted: {halt.message}", next_step="fencepost status")
             if not method.while_held and (hold := self._hold()):
-                raise Busy(hold.message, next_step=hold.remedy)
+                # Whoever asks for a scope goes on waiting, but an operator has to act.
+                raise (Busy if method.by_scope else WrongState)(hold.message, next_step=hold.remedy)
             if isinstance(request, Query) and (consistency := request.consistency or method.consistency):
                 request.consistency = consistency
                 self._query(lambda: replace(handler(request), read=self._reads.label(consistency)), reply, consistency)

@@ -511,10 +511,14 @@ class WiredNode:
         """
         draining, low = self.service.draining, self.log_store.status().low
         keeps_pace, shortage = self.gate.is_current(), self.directory.shortage.advice()
-        if self.hold.hold:
-            resources = {}  # A held cluster activates none, and is ready as soon as it can answer its operator.
         checks = readiness(
-            self.loop, resources, draining=draining, keeps_pace=keeps_pace, disk_low=low, shortage=shortage
+            self.loop,
+            resources,
+            draining=draining,
+            keeps_pace=keeps_pace,
+            disk_low=low,
+            shortage=shortage,
+            is_held=bool(self.hold.hold),
         )
         if self._on_disk and self._on_disk.reads.is_blocked:
             checks["queries"] = Check(False, "no query can begin, because too many run on without their callers")

@@ -22,10 +22,12 @@ def readiness(
     keeps_pace: bool,
     disk_low: bool,
     shortage: str,
+    is_held: bool = False,
 ) -> dict[str, Check]:
     """The checks by name. ``keeps_pace`` says whether the node has applied what was committed about a second ago.
 
-    ``shortage`` says why the node cannot open files, and what to do about it.
+    ``shortage`` says why the node cannot open files, and what to do about it. A held cluster activates no
+    resource, so it is ready as soon as it can answer its operator.
     """
     stopping = draining or loop.stopped
     checks = {
@@ -35,7 +37,7 @@ def readiness(
         "applied": _applied(loop, keeps_pace),
         "disk": Check(True, "low on space, see storage.low_space" if disk_low else "enough space"),
     }
-    leads = loop.raft.role is Role.LEADER
+    leads = loop.raft.role is Role.LEADER and not is_held
     # A resource that is being reloaded counts as ready, so that a reload does not take the leader out of a load
     # balancer.
     for name, each in resources.items():

@@ -346,6 +346,7 @@ class Tenure:
             # The earlier incarnation may have run until the release, and executed what has come due during the hold.
             # So the unfinished commands are taken over only now.
             self.hold, self.recovered, self._unrecorded = None, False, None
+            self._stages.begun("fence", self._context.clock.monotonic_ns())
         if self._unrecorded is not None:
             self._unrecorded.pump()
         else:

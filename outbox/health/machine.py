@@ -50,7 +50,7 @@ def remedy_for_stall(facts: Facts) -> str:
     """A stalled member usually gets a copy of the state by itself. That needs a voter that has one."""
     if (stranded := facts.stranded) is None:
         return "fencepost status"
-    way_out = "put the machine's current files back, or restore a backup"
+    way_out = "put the machine's current files back, or restore a backup with --hold"
     if stranded.failing:
         way_out = "correct the program"
     elif stranded.differing:

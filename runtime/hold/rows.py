@@ -15,11 +15,11 @@ from ...api.commands import CancelCommand
 from ...api.sources import FindRows, WaitingRow, WaitingRows
 from ...base.errors import Busy, NotLeader
 from ...base.holds import HELD, RELEASE
-from ...base.levels import UNCERTAIN_LEVEL
+from ...base.levels import METADATA_LEVEL
 from ...base.replies import Reply
 from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.dispatch.proposing import propose
-from ...outbox.state.codec import ONLY_TO_CANCEL_NS, Command, Uncertain, encode
+from ...outbox.state.codec import ONLY_TO_CANCEL_NS, Command, encode, with_metadata
 from ...raft.node.calls import contained
 from ..sources.agreement.events import source_key
 from ..sources.coordinator import SourceCoordinator
@@ -78,27 +78,28 @@ class HeldRows:
         sources.runtime.run(search, contained(reply, lambda *_: then((rows, errors))))
 
     def _enter(self, reply: Reply[None], found: _Found) -> None:
-        """Scheduled for never, the command cannot run even if the cancellation that follows is interrupted."""
         records, coming = self.sources().records, next(iter(found[0].values()), None)
         if not (tenure := records.effects.acting) or not tenure.hold:
             raise NotLeader("the leader has changed or the cluster was released: nothing was done", next_step="retry")
         if coming is None:
             raise Busy("the row has just changed, or its source has failed", next_step="retry")
         tenure.check_may_end(coming.command.resource)
-        if (
-            len(entry := encode(Command(*coming.command[:5], ONLY_TO_CANCEL_NS)))
-            > records.loop.raft.options.entry_bytes_max
-        ):
-            reply(None, None)
+        metadata = coming.command.metadata if records.levels.level >= METADATA_LEVEL else None
+        command = Command(*coming.command[:5], _not_before_ns(coming, records.effects.now_ns()))
+        entry = encode(with_metadata(command, metadata or None))
+        if len(entry) > records.loop.raft.options.entry_bytes_max:
+            reply(None, None)  # The relay will refuse this row, and the caller learns that it is not in the log.
             return
-        failed = partial(reply, None, NotLeader("leadership was lost meanwhile", next_step="retry"))
+        lost = NotLeader("leadership was lost meanwhile", next_step="retry")
+        propose(records.loop, entry, applied=partial(reply, None, None), failed=partial(reply, None, lost))
 
-        def entered() -> None:
-            command = records.machine.by_id.get(coming.command.operation_id)
-            if command and coming.was_taken and records.levels.level >= UNCERTAIN_LEVEL:
-                mark = Uncertain(command.resource, tenure.token, [command.index], False)
-                propose(records.loop, mark, applied=partial(reply, None, None), failed=failed)
-            else:
-                reply(None, None)
 
-        propose(records.loop, entry, applied=entered, failed=failed)
+def _not_before_ns(coming: Coming, now_ns: int) -> int:
+    """A new row is scheduled for never, so that it cannot overtake its lane if the cancellation is interrupted.
+
+    One that the earlier incarnation has taken gets a time as a kept row does. If that has passed, its cancellation
+    takes into account that it may have been executed.
+    """
+    if not coming.was_taken:
+        return ONLY_TO_CANCEL_NS
+    return max(coming.command.not_before_ns, min(int(coming.row.created_s * 1e9), now_ns), 1)

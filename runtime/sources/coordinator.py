@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ...api.status import RefusedRow, SourceStatus
-from ...base.errors import Busy, WrongState
+from ...base.errors import Busy
 from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...base.values import encodable
@@ -265,8 +265,6 @@ class SourceCoordinator(LoopObserver):
                         await asyncio.sleep(LAST_STAMP_S / 100)
 
     def relay(self, name: str) -> Relay:
-        if self._tenure and (hold := self._tenure.hold):
-            raise WrongState(f"source {name!r} is not read, because {hold.message}", next_step=hold.remedy)
         if name not in self._running:
             raise Busy(f"source {name!r} is not being relayed: nothing was done", next_step="retry")
         return self._running[name][0]

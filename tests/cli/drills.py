@@ -1,4 +1,4 @@
-"""A drill of one node in the test's process."""
+"""A drill or a held cluster of one node in the test's process."""
 
 from __future__ import annotations
 
@@ -18,10 +18,14 @@ def restored(folder: Path, cluster: Cluster, *options: str) -> Cluster:
     return new
 
 
-def drill_cluster(folder: Path) -> Cluster:
+def held_cluster(folder: Path) -> Cluster:
+    return drill_cluster(folder, "--hold")
+
+
+def drill_cluster(folder: Path, option: str = "--drill") -> Cluster:
     """Its resource ``ledger`` is a copy of that of a cluster which has stopped."""
     folder.mkdir(exist_ok=True)
     with Cluster(folder / "real") as real:
-        drill = restored(folder / "drill", real, "--drill")
+        drill = restored(folder / "drill", real, option)
     shutil.copy(folder / "real" / "ledger.db", folder / "drill")
     return drill

@@ -126,6 +126,6 @@ def test_halt_is_explained_once_and_fails_every_resource(tmp_path: Path) -> None
         for shown in (run("status", *to).stdout, run("check", "health", *to).stdout):
             assert (shown.count(halt.message), shown.count("cluster recover")) == (1, 1), shown
             assert (shown.count("the cluster has halted"), shown.count("remedy")) == (1, 1), shown
-            assert re.search(r"cluster recover .* --incarnation 2$", shown, re.MULTILINE)
+            assert re.search(r"cluster recover .* --incarnation 2 --hold$", shown, re.MULTILINE)
         assert run("check", "health", "ledger", *to).exit_code == 8
         assert run("resource", "claim", "ledger", *to).exit_code == 4

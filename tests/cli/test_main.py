@@ -32,7 +32,7 @@ from ..runtime.config_helpers import GOOD, LEDGER
 from ..transport.certificates import Pki
 from . import nodes
 from .directories import make_backup, make_directory
-from .drills import drill_cluster
+from .drills import drill_cluster, held_cluster
 from .main_helpers import examples_of
 from .nodes import CLUSTER, THREE, Cluster, unused_address
 from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, start
@@ -67,7 +67,7 @@ SPECIFIED = {
     "cluster upgrade", "cluster accept", "cluster losses", "cluster redo", "source init", "dev", "definitions",
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
-    "explain", "completion", "resource release", "cluster allow",
+    "explain", "completion", "resource release", "cluster allow", "cluster release",
     "machine status", "machine dismiss", "machine upgrade", "machine keep", "machine import", "machine export",
     "machine shrink",
     "lead", "lock", "scope list", "scope show", "scope watch", "scope resign", "scope script",
@@ -147,7 +147,10 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def cluster_for(arguments: list[str], shop: Cluster, folder: Path) -> Iterator[Cluster]:
     """A cluster in the state that an example presumes."""
     group, verb = [*arguments, ""][:2]
-    if "--dry-run" in arguments:
+    if (group, verb) == ("cluster", "release"):
+        with held_cluster(folder) as cluster:
+            yield cluster
+    elif "--dry-run" in arguments:
         yield shop
     elif group == "command" and verb in ORDER_STATES:
         with Cluster(folder, handlers=True) as cluster:

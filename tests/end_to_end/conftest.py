@@ -11,6 +11,7 @@ import pytest
 
 from fencepost.jepsen.rigs.nodes import LocalCluster
 
+from .sites import site  # noqa: F401 - a fixture
 from .support import FAST, LEDGER
 
 

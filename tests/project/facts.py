@@ -77,6 +77,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "ClusterAccept": ("`cluster accept`", "accepted, forgotten, unfinished, commands"),
     "ClusterRedo": ("`cluster redo`", "redone, commands, skipped, behind_scheduled"),
     "ClusterAllow": ("`cluster allow`", "allowed, waiting"),
+    "ClusterRelease": ("`cluster release`", "dry_run, was_held, sources, due, commands, settled"),
     "LossList": ("`cluster losses`", "items, next_after"),
     "ClusterUpgrade": ("`cluster upgrade`", "previous_level, feature_level, dry_run"),
     "MachineStatus": ("`machine status`", "cluster_id, admitted, versions, members, findings, comparison"),
@@ -175,7 +176,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "ClusterRecover": (
         "`cluster recover`",
         "`directory`, `cluster_id`, `node`, `dry_run`, `previous_incarnation`, `incarnation`, `resumed`, `term`, "
-        "`commit_index`, `last_index`, `last_term`, `previous_configuration`, `configuration`, `warnings`",
+        "`hold`, `commit_index`, `last_index`, `last_term`, `previous_configuration`, `configuration`, `warnings`",
     ),
     "SnapshotSave": (
         "`snapshot save`",
@@ -189,7 +190,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "SnapshotRestore": (
         "`snapshot restore`",
         "`directory`, `cluster_id`, `node`, `incarnation`, `instance_id`, `index`, `term`, `time_ns`, `configuration`, "
-        "`configuration_index`, `size_bytes`, `checksum`, `drill`, `next`",
+        "`configuration_index`, `size_bytes`, `checksum`, `drill`, `hold`, `next`",
     ),
     "LogVerify": (
         "`log verify`",

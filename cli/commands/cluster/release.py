@@ -58,8 +58,8 @@ def _source(check: SourceCheck) -> Iterator[str]:
     if check.gone_further is None:
         progress = "does not show how far it has gone"
     elif check.gone_further:
-        fate = "which keep_rows gives back" if check.keep_rows else "which this cluster lacks"
-        taken = f", by {check.rows_taken:,} rows or cancellations, {fate}" if check.rows_taken else ""
+        fate = "which keep_rows gives back" if check.keep_rows else "which this cluster will lack"
+        taken = f" (rows and cancellations taken since, {fate}: {check.rows_taken:,})" if check.rows_taken else ""
         progress = f"has gone further than the backup{taken}"
     yield f"source {check.name} {progress}; {_IN_USE[check.in_use]}"
 

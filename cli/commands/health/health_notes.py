@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ....api.findings import findings_of, halts_of
 from ....api.status import Status
+from ....base.holds import HELD
 from ....base.values import UNPRINTABLE, suggested
 from ....outbox.health.findings import HALTED
 from ....outbox.status import Finding, Health, HealthState, Severity, deciding
@@ -16,8 +17,10 @@ from ...output import Renderer
 _ERROR_LENGTH_MAX = 600
 _HEALTH_LEVEL = 3
 """The highest feature level of 0.3.0, the first release that measures health."""
-_WITH_STEPS = ("disagreement", "lost-effects")
+_WITH_STEPS = ("disagreement", "lost-effects", "held")
 """The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
+_ECHOES = (HALTED, HELD)
+"""The messages of the findings that merely follow from another."""
 
 
 class Reading(NamedTuple):
@@ -33,8 +36,8 @@ class Reading(NamedTuple):
 
     @property
     def halted(self) -> bool:
-        """Whether the subject fails only because of a halt, which another subject's finding explains."""
-        return self.cause is not None and self.cause.message == HALTED
+        """Whether the subject fails only because of a halt or a hold, which another subject's finding explains."""
+        return self.cause is not None and self.cause.message in _ECHOES
 
     @property
     def cause(self) -> Finding | None:
@@ -68,8 +71,8 @@ class Reading(NamedTuple):
         """Describe the health state, when it began, and its reason."""
         if pause := self.pause:
             return f"paused {render.time(pause.since_ns)} by {pause.by}" + (f": {pause.note!r}" if pause.note else "")
-        if self.halted:
-            return "failing, because the cluster has halted"
+        if self.cause and self.halted:
+            return f"failing, because {self.cause.message}"
         if not self.defined:
             return _printable((self.cause or self.findings[0]).message)
         if (health := self.health) is None:
@@ -146,7 +149,7 @@ def finding_lines(readings: list[Reading], *, remedies: bool = False) -> Iterato
     for reading in readings:
         shown = reading.headline if remedies else reading.cause
         for each in reading.findings:
-            if each.message != HALTED and (each is not shown or (remedies and each.remedy)):
+            if each.message not in _ECHOES and (each is not shown or (remedies and each.remedy)):
                 what = "remedy" if each is shown else _printable(each.message)
                 yield f"{each.subject} {each.name}: {what}:  {_remedy(each)}".removesuffix(":  ")
 

@@ -195,7 +195,7 @@ def way_to_a_majority(view: ClusterView) -> str:
         return (
             f"excluded voters ({excluded}) leave no majority{also}; restart them on the data directories that they "
             "had; if those are gone, stop all nodes, and run on each that has kept its data:  "
-            "fencepost cluster recover --unsafe --data-dir DIR --dry-run"
+            "fencepost cluster recover --unsafe --data-dir DIR --hold --dry-run"
         )
     hanging = [node for node in absent if hangs(view.of_member(node))]
     steps = [f"a majority needs {len(short[0]) // 2 + 1} of the {len(short[0])} voters"]
@@ -212,7 +212,7 @@ def _way_to_an_election(view: ClusterView) -> str:
     if not view.members:
         return (
             "the nodes that answer are not members; start the voters, or name them with --endpoints; if these were the "
-            "voters, their data directories are empty: mount their volumes, or else restore a backup"
+            "voters, their data directories are empty: mount their volumes, or else restore a backup with --hold"
         )
     able = {each.node_id for each in view.statuses} - _excluded(view)
     if any(able & each.history.conflicts.keys() for each in view.statuses if each.node_id in able):

@@ -396,7 +396,7 @@ class Staging(LoopObserver):
         if (damage := self.host.damage) is not None:
             lack = damage.message
         if lack and self._loop.is_sole_voter():
-            remedy = "put the machine's current files back, or restore a backup"
+            remedy = "put the machine's current files back, or restore a backup with --hold"
             return self._loop.fail(damage or StateMismatch(f"{lack}, and no other voter has it", next_step=remedy))
         self._loading, self._lack, self.staged_index = "", lack, self.reached_index
         return self._show()

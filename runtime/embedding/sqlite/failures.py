@@ -33,7 +33,8 @@ def is_local(error: BaseException) -> bool:
 
 
 def damaged(path: Path, what: object) -> StateDamaged:
-    remedy = f"restore a backup, unless another voter has the state. If you changed the file, delete {path}-sums"
+    remedy = "restore a backup with --hold, unless another voter has the state. "
+    remedy += f"If you changed the file, delete {path}-sums"
     return StateDamaged(f"{path} is damaged: {what}", next_step=remedy)
 
 

@@ -14,8 +14,8 @@ const BLOCKED_BECAUSE = {
   retrying: "is being retried",
 };
 
-/** The message of the findings that merely follow from a halt. */
-const HALTED = "the cluster has halted";
+/** The messages of the findings that merely follow from a halt or a hold. */
+const ECHOES = ["the cluster has halted", "the cluster is held"];
 const isHalt = ({ cause, severity }) => cause === "disagreement" && severity === "failing";
 
 /**
@@ -72,7 +72,7 @@ function* answers({ nodes, leader, findings }) {
 /** The node has made the findings. The page only gives them links. */
 function* healthFindings({ leader, findings, resources, sources }) {
   for (const { subject, name, severity, cause, message, remedy, command } of findings) {
-    if (cause === "starting" || message === HALTED) continue;
+    if (cause === "starting" || ECHOES.includes(message)) continue;
     const who = [{ resource: "", source: "Source ", node: "Node ", cluster: "Cluster " }[subject],
       subject === "resource" && cause === "undefined" ? link(name, "commands", { resource: name }) : code(name)];
     const card = { resource: resources, source: sources }[subject]?.find((each) => each.name === name);
@@ -81,6 +81,7 @@ function* healthFindings({ leader, findings, resources, sources }) {
     const next = remedy && [muted(" Next step: "), remedy];
     const losses = [" ", link("List the losses", "losses", {})];
     if (isHalt({ cause, severity })) yield [h("b", "The cluster has halted: "), `${message}.`, next];
+    else if (cause === "held") yield [who, `: ${message}.`, next];
     else if (cause === "lost-effects") yield [who, `: ${message}.`, losses];
     else if (cause === "disagreement" && remedy.includes("cluster losses")) yield [who, `: ${message}.`, losses];
     else if (cause === "in-doubt") yield list(card ? `${plural(card.in_doubt, "command")} in doubt` : message);

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ....api.losses import DisagreementStatus
-from ....base.holds import release_without
+from ....base.holds import RELEASE, release_without
 from ....base.values import suggested
 from ....outbox.dispatch.sources import MOMENTARY
 from ....outbox.state.loss_table import ROW_WAS_LOST, LossStatus, Lost
@@ -20,6 +20,7 @@ from .cluster_ids import DEV_CLUSTER
 from .events import LogState, Refuse, Why
 from .step import is_behind, is_overtaken, needs_new_incarnation
 
+_THEN_RELEASE = f"once it runs, repeat your recent cancellations, and end its hold:  {RELEASE}"
 _TAKE = "--take-new-rows"
 _NEW_ID = "give this row a new id, or delete it if it is the same work and that command's effect exists or is to come"
 _ENQUEUE_AGAIN = (
@@ -142,7 +143,7 @@ class Messages:
         counted = f", which had {_counted(stamp.unfinished, 'unfinished command')}" if stamp.history else ""
         return Cause(
             f"source {refuse.key.partition(' ')[2]!r} was used since with {other}{counted}",
-            f"{first}; to go on with this one:  {self._recover(found)}",
+            f"{first}; to go on with this one:  {self._recover(found)}; {_THEN_RELEASE}",
         )
 
     def disagreement(self, key: str, found: Disagreement) -> Cause:
@@ -166,33 +167,33 @@ class Messages:
             way = f"stop the nodes, and run only on {self.node}:  {self._recover(found)}"
             way += "; then start that node, and add the others with empty directories"
             first = "start the nodes on their latest data directories; if those are gone, or if these are the latest"
+        way += f"; {_THEN_RELEASE}"
         if found.seen_incarnation > self.log.owner.incarnation:
             first = "if the restored copy has replaced this cluster, stop this cluster; otherwise stop the copy"
         elif found.other is Other.LOG:
             first += ", restore a backup into new directories with snapshot restore --incarnation "
-            first += f"{self._next_incarnation(found)}; without a backup"
+            first += f"{self._next_incarnation(found)} --hold, and release them as below; without a backup"
         if needs_new_incarnation(self.log, key, found):
             return f"{first}, {way}; cluster accept would not be enough, and is refused"
         return f"{first}, {way}; or give up what is missing, and risk repeats:  {accept}"
 
     def begin_anew(self, incarnation: int) -> str:
         """The remedy for a held cluster whose incarnation has been used before."""
-        recover = f"fencepost cluster recover --unsafe --data-dir {shlex.quote(str(self.data_dir))}"
+        way = f"stop the node or its application, and start it again after:  {self._recover_as(incarnation)}"
         if self.node:
-            return f"stop the nodes, and repeat the restore or recovery with --incarnation {incarnation} --hold"
-        return (
-            f"stop the node or its application, and start it again after:  {recover} --incarnation {incarnation} --hold"
-        )
+            way = f"stop the nodes, and repeat the restore or recovery with --incarnation {incarnation} --hold"
+        return f"{way}; {_THEN_RELEASE}"
 
     def _next_incarnation(self, found: Disagreement) -> int:
         seen = (each.seen_incarnation for _, each in self.log.disagreements())
         return max(self.log.owner.incarnation, found.seen_incarnation, *seen) + 1
 
     def _recover(self, found: Disagreement) -> str:
+        return self._recover_as(self._next_incarnation(found))
+
+    def _recover_as(self, incarnation: int) -> str:
         directory = shlex.quote(str(self.data_dir))
-        return (
-            f"fencepost cluster recover --unsafe --data-dir {directory} --incarnation {self._next_incarnation(found)}"
-        )
+        return f"fencepost cluster recover --unsafe --data-dir {directory} --incarnation {incarnation} --hold"
 
     def _older_database(self, name: str, found: Disagreement | None) -> Cause:
         counts = self.log.losses.open
@@ -253,7 +254,7 @@ def _older_log(subject: str, found: Disagreement) -> str:
 def _other_cluster(name: str, refuse: Refuse) -> Cause:
     assert refuse.source.owner is not None
     cluster, stamp = refuse.source.owner.cluster, refuse.source.stamp or Stamp()
-    first = "use the data directory that has that cluster's commands, or restore a backup of it"
+    first = "use the data directory that has that cluster's commands, or restore a backup of it with --hold"
     if cluster == DEV_CLUSTER:
         first = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
     counted, release = "", "DELETE FROM fencepost_source, start the node, and run"

@@ -5,7 +5,12 @@ import re
 
 from ...project.tree import ROOT
 
-MAKERS = (*ROOT.glob("outbox/health/*.py"), ROOT / "api/findings.py", ROOT / "runtime/drill/permits.py")
+MAKERS = (
+    *ROOT.glob("outbox/health/*.py"),
+    ROOT / "api/findings.py",
+    ROOT / "runtime/drill/permits.py",
+    ROOT / "runtime/hold/state.py",
+)
 OTHER_WORDS = {"resource", "source", "node", "days", "h", "s", "behind", "has", "have", "leader", "failed"}
 """The one-word texts of those modules that are not causes."""
 

@@ -666,6 +666,8 @@ async def test_fence_is_evidence_that_elections_do_not_erase(shop, copy):
     recovery = re.search(r"fencepost (cluster recover [^;]*)", found.remedy)[1]
     assert (await asyncio.to_thread(run, *shlex.split(recovery), "--yes")).exit_code == 0
     async with shop.node(books):
+        release = re.search(r"fencepost (cluster release[^;]*)", found.remedy)[1]
+        assert (await cli(shop, *release.split())).exit_code == 0
         await take(shop, "c", resource="books", lane="a")
         await reaches(shop, "c", "succeeded")
         assert await agrees(shop)

@@ -41,7 +41,7 @@ class Original:
 
     def _check_kind(self, header: bytes) -> None:
         if header.startswith(BACKUP_MAGIC):
-            what, remedy = "a saved snapshot", "use  fencepost snapshot restore"
+            what, remedy = "a saved snapshot", "use  fencepost snapshot restore --hold"
         elif not header.startswith(MAGIC):
             what, remedy = "not an SQLite database", "name the database's file; decrypt it first if it is encrypted"
         elif int.from_bytes(header[68:72]) == APPLICATION_ID:
