@@ -38,6 +38,7 @@ _LASTING = {
     ("source", "stalled"),
     ("source", "undefined"),
     ("cluster", "clock"),
+    ("cluster", "held"),
 }
 """These findings are unlikely to pass by themselves. An undefined effect often does, during a rolling release."""
 
@@ -61,7 +62,7 @@ class HealthMonitor(LoopObserver):
         stall_after_ns: int,
         amend: Callable[[list[Finding]], list[Finding]],
     ) -> None:
-        """``amend`` gives a drill its findings."""
+        """``amend`` gives a drill or a held cluster its findings."""
         self._amend = amend
         self._loop = loop
         self._machine = machine

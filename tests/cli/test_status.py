@@ -118,7 +118,7 @@ def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeSta
         ("down excluded excluded", {}, r".* leave no majority, even with those that are down \(n1\); .* --dry-run"),
         ("up down excluded", {"voters": ["n1", "n2"]}, r"a majority needs 2 of the 2 voters; .* down: n2"),
         ("up up excluded", {"outgoing": ["n1", "n3"]}, r"excluded voters \(n3\) leave no majority; .*"),
-        ("up", {"voters": []}, r"the nodes that answer are not members; .* or else restore a backup"),
+        ("up", {"voters": []}, r"the nodes that answer are not members; .* or else restore a backup with --hold"),
     ],
 )
 def test_without_a_leader_the_advice_fits_the_voters(node: MakeStatus, states: str, members, advice: str) -> None:

@@ -19,12 +19,14 @@ WITHOUT_HOLD = (
 hold_option = click.option("--hold", is_flag=True, help="Execute and claim nothing until 'cluster release'.")
 
 
-def confirm_without_hold(action: str, *, stdin_is_data: bool) -> None:
+def confirm_restore_without_hold(*, stdin_is_backup: bool) -> None:
     """Ask a person at a terminal, and let a script go on. Raises Abort on "no"."""
-    question = f"{WITHOUT_HOLD[0].upper()}{WITHOUT_HOLD[1:]}. {action} anyway"
+    if sys.stderr is None or not sys.stderr.isatty():
+        return  # A program that captures the question would wait for ever.
+    question = f"{WITHOUT_HOLD[0].upper()}{WITHOUT_HOLD[1:]}. Restore anyway"
     if at_terminal():
         confirm(question)
-    elif stdin_is_data and _is_typed_in_a_pipeline():
+    elif stdin_is_backup and _is_typed_in_a_pipeline():
         with open("/dev/tty", encoding="utf-8", errors="replace") as terminal:
             click.echo(f"{question}? [y/N]: ", err=True, nl=False)
             if terminal.readline().strip().lower() not in ("y", "yes"):
@@ -32,9 +34,9 @@ def confirm_without_hold(action: str, *, stdin_is_data: bool) -> None:
 
 
 def _is_typed_in_a_pipeline() -> bool:
-    """Whether both outputs go to the terminal, and this process may read from it."""
+    """Whether the output goes to the terminal too, and this process may read from it."""
     with suppress(OSError):
-        return sys.stdout.isatty() and sys.stderr.isatty() and os.tcgetpgrp(sys.stderr.fileno()) == os.getpgrp()
+        return os.isatty(1) and os.tcgetpgrp(2) == os.getpgrp()
     return False
 
 

@@ -27,7 +27,7 @@ from ...offline import MEMBERS, committed_state, counts_of, label_json, read_con
 from ...output import Column, Columns
 from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import data_dir_option, incarnation_option
-from .holding import confirm_without_hold, hold_option, release_commands, until_release
+from .holding import confirm_restore_without_hold, hold_option, release_commands, until_release
 from .init import parse_nodes
 
 SAVE_TIMEOUT_S = 30.0
@@ -285,7 +285,7 @@ def restore(
     for warning in inherited.lines:
         session.render.warning(warning)
     if not (hold or drill or yes):
-        confirm_without_hold("Restore", stdin_is_data=file == "-")
+        confirm_restore_without_hold(stdin_is_backup=file == "-")
     made = restore_directory(
         directory,
         found,

@@ -11,7 +11,7 @@ MAKERS = (
     ROOT / "runtime/drill/permits.py",
     ROOT / "runtime/hold/state.py",
 )
-OTHER_WORDS = {"resource", "source", "node", "days", "h", "s", "behind", "has", "have", "leader", "failed"}
+OTHER_WORDS = {"resource", "source", "node", "days", "h", "s", "behind", "has", "have", "leader", "failed", "fencepost"}
 """The one-word texts of those modules that are not causes."""
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.api.handlers.levels import FeatureLevels
-from fencepost.base.errors import Busy, NotFound, OutcomeUnknown, ResourceUnavailable
+from fencepost.base.errors import Busy, OutcomeUnknown, ResourceUnavailable
 from fencepost.outbox.dispatch import pruning
 from fencepost.outbox.state import retention
 from fencepost.raft.core.events import Role
@@ -27,33 +27,10 @@ from fencepost.runtime.sources.table import STAMP_TYPES, Owner, SourceState, Sta
 
 from ...cli.running import run
 from ...waiting import eventually_async
+from .steps import KEEP, LATER, back_up, cancel, cli, reaches, take
 from .support import BOOKS, Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
-
-LATER = "2099-01-01 00:00:00+00:00"
-KEEP = 'keep_rows = "7d"\n'
-
-
-async def cli(shop, *words):
-    return await asyncio.to_thread(run, *map(str, words), "--endpoints", shop.endpoint)
-
-
-async def take(shop, name, payload=0, **columns):
-    shop.insert(payload, operation_id=name, **{"lane": "", **columns})
-    await eventually_async(lambda: not shop.errors(), what=f"the deletion of {name}")
-
-
-async def cancel(shop, name):
-    await take(shop, name, resource="", effect="cancel")
-
-
-async def reaches(shop, name, state):
-    async def look():
-        with suppress(NotFound):
-            return str((await shop.client.get(name)).state) == state
-
-    await eventually_async(look, what=f"{name} {state}")
 
 
 async def disagreements(shop):
@@ -84,10 +61,6 @@ def swap(shop, away, back=None):
     (shop.folder / "n1").rename(shop.folder / away)
     if back:
         (shop.folder / back).rename(shop.folder / "n1")
-
-
-async def back_up(shop):
-    assert (await cli(shop, "snapshot", "save", shop.folder / "backup")).exit_code == 0
 
 
 async def restore(shop):

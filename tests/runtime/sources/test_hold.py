@@ -19,8 +19,8 @@ from fencepost.runtime.sources.relay import Relay
 
 from ...cli.running import run
 from ...waiting import eventually_async
+from .steps import KEEP, LATER, back_up, cancel, cli, reaches, take
 from .support import Shop, only_postgres, only_sqlite
-from .test_agreement import KEEP, LATER, back_up, cancel, cli, reaches, take
 
 pytestmark = pytest.mark.slow
 

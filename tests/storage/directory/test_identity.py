@@ -188,7 +188,7 @@ def test_malformed_state_file_is_refused(name: str, body: dict[str, object]) -> 
 def test_a_newer_format_is_refused_before_anything_is_touched(name: str) -> None:
     disk = used_directory()
     data = disk.read(ROOT / name)
-    known = 3 if name == "identity" else int.from_bytes(data[8:10], "big")
+    known = 4 if name == "identity" else int.from_bytes(data[8:10], "big")
     disk.poke(ROOT / name, data[:8] + (known + 1).to_bytes(2, "big") + b"laid out otherwise")
     before = disk.read(ROOT / FIRST)
     with pytest.raises(StorageFormatUnknown, match=f"format {known + 1} and this program reads up to {known}"):
