@@ -94,7 +94,7 @@ def test_halt_leaves_only_the_changes_that_an_operator_needs(world):
         *("cluster.accept", "command.cancel", "resource.pause", "resource.resume", "token.revoke", "cert.revoke"),
         *("command.begin_cancel", "command.cancel_many"),
         *("member.add", "member.promote", "member.remove", "node.reload"),
-        *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow"),
+        *("cluster.transfer_leader", "cluster.step_down", "cluster.upgrade", "cluster.allow", "cluster.release"),
         *("machine.dismiss", "machine.upgrade", "machine.keep", "machine.shrink"),
     }
     for node in world.up():

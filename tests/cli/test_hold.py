@@ -146,7 +146,7 @@ def test_release_lasts_but_a_later_restore_or_recovery_starts_afresh(tmp_path):
 def test_hold_and_release_reach_new_leaders_and_members(tmp_path):
     with Cluster(tmp_path / "real") as real:
         assert cli(real, "snapshot", "save", str(tmp_path / "backup")).exit_code == 0
-    held = Cluster(tmp_path / "held", THREE, spare=("n4", "n5"), leader="n1")
+    held = Cluster(tmp_path / "held", THREE, spare=("n4", "n5"), leader="n1", election_timeout="3s")
     shutil.copy(tmp_path / "real" / "ledger.db", tmp_path / "held")
     nodes = ",".join(f"{name}={held.peers[name]}" for name in THREE)
     for name in THREE:
@@ -157,7 +157,8 @@ def test_hold_and_release_reach_new_leaders_and_members(tmp_path):
         file = held.folder / f"{name}.toml"
         file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\nincarnation = 2\n"))
         held.start(name)
-        assert cli(held, "member", "add", name, held.peers[name]).exit_code == 0
+        added = cli(held, "member", "add", name, held.peers[name])
+        assert added.exit_code == 0, added.output
         assert cli(held, "cluster", "transfer-leader", name).exit_code == 0
         eventually(lambda: held.nodes[name].effects.acting, within_s=30, what="the new leader")
 

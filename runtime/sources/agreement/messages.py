@@ -143,7 +143,7 @@ class Messages:
         counted = f", which had {_counted(stamp.unfinished, 'unfinished command')}" if stamp.history else ""
         return Cause(
             f"source {refuse.key.partition(' ')[2]!r} was used since with {other}{counted}",
-            f"{first}; to go on with this one:  {self._recover(found)}; {_THEN_RELEASE}",
+            f"{first}; to go on with this one, which then waits for cluster release:  {self._recover(found)}",
         )
 
     def disagreement(self, key: str, found: Disagreement) -> Cause:

@@ -189,6 +189,8 @@ def test_older_copy_of_the_directory_is_refused_until_it_is_recovered(tmp_path, 
 
     def execute(number, data):
         with shop.single(data):
+            if data == "copy":
+                assert run("cluster", "release", "--endpoints", client_address(addresses[0])).exit_code == 0
             shop.order(number)
             eventually(lambda: len(shop.calls) == number, within_s=30, what="the call")
             with closing(sqlite3.connect(tmp_path / "shop.db", timeout=10)) as database:

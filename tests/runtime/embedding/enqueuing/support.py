@@ -118,11 +118,11 @@ class Shop:
         """A copy of the simulated disk of a lone node."""
         return self.cluster.nodes["n1"]._platform.disk.after_kill()
 
-    async def restore(self, saved):
+    async def restore(self, saved, *, hold=False):
         disk = self.cluster.nodes["n1"]._platform.disk
         await self.cluster.stop("n1")
         disk.restore(saved)
-        force_recovery(self.cluster.folder / "n1", lambda plan: plan.configuration, disk=disk)
+        force_recovery(self.cluster.folder / "n1", lambda plan: plan.configuration, hold=hold, disk=disk)
         await self.cluster.start()
 
     async def propose(self, change, **options):

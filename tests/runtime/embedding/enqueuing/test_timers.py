@@ -16,6 +16,7 @@ from structlog.testing import capture_logs
 from fencepost import ApplyContext, ConfigurationError, Outbox, enqueue_cancel
 from fencepost.api.cluster import UpgradeCluster
 from fencepost.api.handlers.levels import FeatureLevels
+from fencepost.api.hold import ReleaseCluster
 from fencepost.cli.root import fencepost
 from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.outbox.state.command_state import CommandState
@@ -98,6 +99,20 @@ async def test_a_timer_arrives_when_it_is_due_unless_it_is_cancelled(on_disk):
         for name in ("b", "c", "unknown"):
             await seats.propose(Cancel(name))
         assert (await seats.endings(), await seats.ending_of("b")) == (["c", "a"], "cancelled")
+
+
+@pytest.mark.slow
+@simulated
+async def test_no_timer_arrives_while_the_cluster_is_held():
+    async with (seats := Seats()).running(1):
+        for change in (Hold("a", 3), Hold("b", 3)):
+            await seats.propose(change)
+        await seats.restore(seats.save_log(), hold=True)
+        await pass_time(5)
+        await seats.propose(Cancel("b"))
+        assert await seats.ending_of("a") == "committed"
+        await seats.client.ask(ReleaseCluster())
+        assert await seats.endings() == ["a"]
 
 
 @pytest.mark.slow
