@@ -42,18 +42,22 @@ class SourceReader:
     async def rows(self, only: str = "") -> AsyncGenerator[Coming, None]:
         """The kept rows, and then those that wait in the table. With ``only``, just the rows with that id."""
         last, after, offered = None, FIRST_ID, set(self._state.offered)
+        kept_cancels = set[str]()  # Such a cancellation does not affect a row that comes after it.
         while self._keeps and (page := await self._table.kept(self._since, (), last)):
             last = page[-1]
             for row, _, error in page:
                 if row.is_cancellation or (error or "").startswith(CANCELLED):
-                    self.cancelled.add(row.operation_id)
+                    kept_cancels.add(row.operation_id)
                 elif coming := _coming(row, only, was_taken=True):
+                    kept_cancels.discard(row.operation_id)
                     yield coming
         while rows := await self._table.unrefused(after):
             after = rows[-1].id
             for row in rows:
                 if not row.is_cancellation and (coming := _coming(row, only, was_taken=row.id in offered)):
+                    kept_cancels.discard(row.operation_id)
                     yield coming
+        self.cancelled |= kept_cancels
 
     async def find(self, operation_id: str) -> Coming | None:
         async with aclosing(self.rows(operation_id)) as rows:

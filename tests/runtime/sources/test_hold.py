@@ -144,6 +144,7 @@ async def test_list_takes_account_of_kept_rows_and_endings(shop):
         await ok(shop, "resource", "resume", "cards")
         await settles(shop)
         await ok(shop, "resource", "pause", "cards")
+        await cancel(shop, "kept")  # It comes too early to have an effect.
         for name in ("kept", "kept-cancelled"):
             await take(shop, name, json.dumps(name))
     await hold(shop)
