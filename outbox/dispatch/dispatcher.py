@@ -51,7 +51,7 @@ from .in_doubt import PASSED
 from .late_successes import LateSuccess
 from .ledger_check import LedgerCheck
 from .policy import OnDead, began_ns, judge
-from .repeated_reports import RepeatedReports
+from .repeated_reports import RepeatedReports, judged
 from .restored_lanes import RestoredLanes
 from .shared_entries import SharedEntries
 
@@ -390,7 +390,7 @@ class Dispatcher:
             outcomes = [self._outcome_of(batch, error)] * len(batch.attempts)
         assert outcomes is not None
         if any(each.status != _SUCCEEDED for each in outcomes):
-            outcomes = list(map(self._reports.judged, batch.commands, outcomes))
+            outcomes = list(map(judged, batch.commands, outcomes))
         batch.outcomes = outcomes
         succeeded, now = self._managed.measures.judged(outcomes), self._cluster_time_ns()
         if called:

@@ -23,10 +23,8 @@ from .calls.batch import storable
 
 DEFAULT_ATTEMPTS = 10
 
-NEEDS_ANOTHER_ID = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 OVERTAKEN = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
-"""Two outcomes that the leader itself gives a follow-up (see ``repeated_reports``). They are told apart by identity."""
-RENAMED = "it has a new id, because the resource still knows the follow-up of a forgotten command with the same id"
+"""The outcome of a follow-up that is dropped (see ``repeated_reports``). :func:`judge` recognises this very object."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,8 +163,6 @@ def judge(
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
         return OutcomeRow(command.index, attempt, AttemptVerdict.SUCCEEDED, result, "", 0)
-    if outcome is NEEDS_ANOTHER_ID:
-        return OutcomeRow(command.index, attempt, AttemptVerdict.RENAMED, b"", RENAMED, 0)
     if outcome is OVERTAKEN:
         return OutcomeRow(command.index, attempt, AttemptVerdict.DROPPED, b"", DROPPED, 0)
     error = storable(error)

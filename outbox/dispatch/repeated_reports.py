@@ -1,13 +1,11 @@
-"""Decides what becomes of a follow-up whose resource has heard of its command before.
+"""Decides what becomes of a follow-up whose resource may have heard of its command before a restore.
 
-A follow-up with a stable id can meet three things at its resource that this log knows nothing of:
+A follow-up with a stable id can meet two things at its resource that a restored log knows nothing of:
 
-- The same ending, delivered by an earlier incarnation. The ledger answers with its stored result, or refuses the id if
-  the command's result differs this time. Either answer means that the ending is delivered.
-- A later ending, delivered by an earlier incarnation. The follow-up is then dropped. It would overwrite that ending for
-  good, because the resource would take the later ending for a repeat when this log reaches it.
-- The follow-up of an identical command that the cluster has forgotten. The ledger refuses the id, because the digest
-  of a follow-up covers the time at which its command was submitted. The follow-up then gets another id.
+- The same ending. The resource recognises the id, unless it is ``keyed`` and has forgotten it. If the command's result
+  differs this time, a ledger may refuse the id, which also means that the ending is delivered.
+- A later ending. The follow-up is then dropped. It would overwrite that ending for good, because the resource would
+  take the later ending for a repeat when this log reaches it.
 """
 
 from __future__ import annotations
@@ -23,10 +21,10 @@ from ..state.follow_up_ids import follow_up_id_of, is_stable_id, stable_id, time
 from ..state.follow_ups import origin_of
 from ..state.record import AT_REST, CommandRecord, HistoryRow
 from ..state.revival import ID_REFUSED
-from ..state.uncertainty import UNRECORDED, incarnation_start
+from ..state.uncertainty import UNRECORDED
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext
-from .policy import NEEDS_ANOTHER_ID, OVERTAKEN, began_ns
+from .policy import OVERTAKEN, began_ns
 
 _DELIVERED = AttemptOutcome(AttemptStatus.SUCCEEDED, OMITTED_RESULT, "", True)
 _KEY_EXPIRED = "it may have been applied before the restore, and its idempotency key may have expired"
@@ -34,30 +32,18 @@ _ENDINGS_IN_ORDER = ("in-doubt", "dead", "failed", "cancelled", "succeeded")
 """A state counts as a later ending than those before it."""
 
 
+def judged(command: CommandRecord, outcome: AttemptOutcome) -> AttemptOutcome:
+    """The outcome to record, given the one that the resource has returned."""
+    is_refused = outcome.status == AttemptStatus.FAILED and outcome.error.startswith(ID_REFUSED)
+    return _DELIVERED if is_refused and is_stable_id(command.operation_id) else outcome
+
+
 class RepeatedReports:
     """Serves one resource during one term. Only :meth:`overtaken` runs on the resources' loop."""
 
     def __init__(self, context: EffectsContext, resource: Resource, token: FencingToken) -> None:
         self._context, self._machine, self._resource = context, context.machine, resource
-        self._start = incarnation_start(context.machine, *token, context.node_loop.cluster_time_ns())
         self.is_restored = token.incarnation > FIRST_INCARNATION
-
-    def judged(self, command: CommandRecord, outcome: AttemptOutcome) -> AttemptOutcome:
-        """The outcome to record, given the one that the resource has returned."""
-        is_refused = outcome.status == AttemptStatus.FAILED and outcome.error.startswith(ID_REFUSED)
-        if not (is_refused and is_stable_id(command.operation_id)):
-            return outcome
-        return _DELIVERED if self._may_be_repeat(command) else NEEDS_ANOTHER_ID
-
-    def _may_be_repeat(self, follow_up: CommandRecord) -> bool:
-        """Whether an earlier incarnation may have had the command that this follow-up goes back to.
-
-        A lost command is submitted again after the restore, and is recognised for as long as the retention lasts.
-        """
-        if not self.is_restored:
-            return False
-        window_ns = self._machine.retention.age_limit_ns
-        return not window_ns or self._first_command(follow_up).submitted_ns <= self._start.time_ns + window_ns
 
     def _first_command(self, command: CommandRecord) -> CommandRecord:
         """The earliest remembered command of the chain of follow-ups that leads to this one."""
@@ -73,15 +59,16 @@ class RepeatedReports:
         return {each.operation_id: later for each in stable if (later := self._later_ids(each))}
 
     def _later_ids(self, follow_up: CommandRecord) -> list[str]:
-        if not self._may_be_repeat(follow_up) or not (reported := self._reported_by(follow_up)):
+        if not (reported := self._reported_by(follow_up)):
             return []
         origin, row = reported
         on_end = self._machine.on_end.get((origin.resource, origin.effect))
-        is_doubt_of_restore = row.state == CommandState.IN_DOUBT and self._has_unknown_past(origin)
+        is_doubt_of_restore = row.state == CommandState.IN_DOUBT and _has_unknown_past(origin)
         if not on_end or not (capabilities(self._resource)._has_ledger or is_doubt_of_restore):
             return []
         later = _ENDINGS_IN_ORDER[_ENDINGS_IN_ORDER.index(row.state) + 1 :]
-        return [stable_id(origin, each, times_entered(origin, each, row)) for each in later if each in on_end.states]
+        counts = {each: times_entered(origin, each, row) for each in later if each in on_end.states}
+        return [stable_id(self._machine, origin, each, count) for each, count in counts.items()]
 
     def _reported_by(self, follow_up: CommandRecord) -> tuple[CommandRecord, HistoryRow] | None:
         """The command and the ending that the follow-up reports, if they are remembered."""
@@ -90,10 +77,6 @@ class RepeatedReports:
         rows = (each for each in origin.rows if each.state in AT_REST)
         own = (each for each in rows if follow_up_id_of(self._machine, origin, each) == follow_up.operation_id)
         return next(((origin, each) for each in own), None)
-
-    def _has_unknown_past(self, command: CommandRecord) -> bool:
-        """Whether the earlier incarnation may have ended the command, and no source can tell how."""
-        return not self._context.gate.keeps_endings and any(row.note == UNRECORDED for row in command.rows)
 
     def why_not_sent(self, follow_up: CommandRecord, horizon_ns: int) -> str:
         """Why a follow-up at a ``keyed`` resource goes in doubt instead of being sent; empty if it does not.
@@ -106,7 +89,7 @@ class RepeatedReports:
             return ""
         first = self._first_command(follow_up)
         age_ns = self._context.node_loop.cluster_time_ns() - began_ns(first)
-        return _KEY_EXPIRED if 0 < horizon_ns < age_ns and self._has_unknown_past(first) else ""
+        return _KEY_EXPIRED if 0 < horizon_ns < age_ns and _has_unknown_past(first) else ""
 
     async def overtaken(self, later: dict[str, list[str]]) -> dict[str, AttemptOutcome]:
         """The outcomes of the follow-ups in :meth:`later_endings` that must not be delivered.
@@ -121,3 +104,8 @@ class RepeatedReports:
             answers = await resource._look_up_successes([Success(each, "", 0, 0) for each in names])
         applied = {name for name, found in zip(names, answers, strict=True) if found is Found.APPLIED}
         return {own: OVERTAKEN for own, ids in later.items() if own not in applied and not applied.isdisjoint(ids)}
+
+
+def _has_unknown_past(command: CommandRecord) -> bool:
+    """Whether an earlier incarnation may have ended the command. Even ``keep_rows`` can lack its last endings."""
+    return any(row.note == UNRECORDED for row in command.rows)

@@ -25,8 +25,6 @@ class SourceGate:
     """A source that has kept such commands waiting for longer than they wait by default."""
     checks_ledgers = False
     """Whether a success that is missing in a ledger proves that its effect is lost."""
-    keeps_endings = False
-    """Whether a source stores how commands end, so that a restored log learns of that."""
     withholds = False
     """Whether :meth:`why_withheld` may give a reason for any command. :meth:`why_closed` updates both flags."""
 

@@ -6,7 +6,8 @@ from typing import Any, NamedTuple
 
 from ...raft.core.entry import Entry, EntryKind
 from .codec import DISCARD, DISPATCH, entry_type_of
-from .record import AT_REST, CommandRecord, SubmitResult
+from .lifecycle import SubmitResult
+from .record import AT_REST, CommandRecord
 from .replacement import Replaced
 
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from ...base.levels import AMENDMENT_LEVEL
 from ...raft.core.entry import Entry
-from .codec import Resolve
+from .codec import Resolve, digest_fields
 from .command_state import CommandState
-from .follow_ups import corrected, follow_ups_of
+from .follow_ups import follow_ups_of, payload_for
 from .record import TERMINAL, CommandRecord
 from .revival import amend, may_be_revived
 from .state import OutboxState
@@ -42,5 +42,6 @@ def correct_result(state: OutboxState, entry: Entry, command: CommandRecord, res
     *earlier, last = command.rows
     note = f"{last.note.partition('; corrected: ')[0]}; corrected: {resolve.note}"
     amend(state, entry, command, result=resolve.result, rows=[*earlier, last._replace(note=note)])
-    payload, digest = corrected(state, follow_up, command)
+    payload = payload_for(state, command)
+    digest = digest_fields(follow_up.resource, follow_up.effect, follow_up.lane, payload)
     amend(state, entry, follow_up, payload=payload, stored_digest=digest)

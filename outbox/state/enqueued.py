@@ -16,8 +16,9 @@ from ...raft.core.entry import Entry, new_tuple
 from .bookkeeping import begin_change, expand, finish_change
 from .codec import Command, Enqueued, Place
 from .command_state import CommandState
+from .lifecycle import SubmitResult
 from .receipt import machine_receipt
-from .record import CommandRecord, RecordOfRow, SubmitResult
+from .record import CommandRecord, RecordOfRow
 from .retention import is_expired
 from .state import OutboxState
 from .state_digest import follow_up_hash, sum_of

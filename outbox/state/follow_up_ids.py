@@ -14,12 +14,15 @@ from itertools import pairwise
 from ...base.levels import STABLE_IDS_LEVEL
 from .bookkeeping import HISTORY_ROWS_MAX
 from .on_end import FOLLOW_UP_PREFIX, MACHINE, is_follow_up_id
+from .operation_id import has_uuid_variant, time_in_id_ns
 from .record import CommandRecord, HistoryRow
 from .state import FollowUp, OutboxState
 
 _TAG = "57ab1e1d"
 """Eight digits in the middle of every stable id, which tell it from a positional one."""
 _TAG_AT = len(FOLLOW_UP_PREFIX) + 12
+_FROM_THE_CLOCK = 1 << 32
+"""``fencepost dev`` begins each new log with an incarnation above this, and may have seen the same commands before."""
 _TRIMMED_MAX = 8
 """How many endings in one state may have left a full history, before the follow-ups of later ones are not found."""
 
@@ -28,18 +31,25 @@ def is_stable_id(operation_id: str) -> bool:
     return operation_id.startswith(_TAG, _TAG_AT) and is_follow_up_id(operation_id)
 
 
-def stable_id(command: CommandRecord, ending: str, count: int) -> str:
-    """The id for the command's entering the state ``ending``, after it has done so ``count`` times before.
-
-    The digest of a follow-up is left out, because it changes with the result that the follow-up reports.
-    """
-    name = command.operation_id
-    text = f"{ending}:{count}:{'' if is_follow_up_id(name) else command.digest.hex()}:{name}"
+def stable_id(state: OutboxState, command: CommandRecord, ending: str, count: int) -> str:
+    """The id for the command's entering the state ``ending``, after it has done so ``count`` times before."""
+    text = f"{ending}:{count}:{_identity(state, command)}:{command.operation_id}"
     digits = hashlib.blake2b(text.encode(), digest_size=12).hexdigest()
     return f"{FOLLOW_UP_PREFIX}{digits[:12]}{_TAG}{digits[12:]}"
 
 
-def positional_id(state: OutboxState, command_id: str, ending: HistoryRow) -> str:
+def _identity(state: OutboxState, command: CommandRecord) -> str:
+    """What tells the command from others that have had its id, and is the same when a restored log gets it again."""
+    name = command.operation_id
+    if is_follow_up_id(name):
+        return ""  # Its id says it all, and its digest changes with the result that it reports.
+    if time_in_id_ns(name) and has_uuid_variant(name):
+        return command.digest.hex()  # Such an id is refused once its command is forgotten.
+    first = state.incarnations[0][1] if state.incarnations else 0
+    return f"{command.digest.hex()}:{state.rounds.of(command.index)}:{first if first >= _FROM_THE_CLOCK else 0}"
+
+
+def _positional_id(state: OutboxState, command_id: str, ending: HistoryRow) -> str:
     """The hash includes the incarnation, because log indexes repeat after a restore."""
     text = f"{incarnation_of(state, ending)}:{ending.index}:{ending.time_ns}:{command_id}"
     return FOLLOW_UP_PREFIX + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
@@ -63,29 +73,29 @@ def new_follow_up_id(state: OutboxState, command: CommandRecord, resource: str) 
     """The id of the follow-up for the ending that the command has just had.
 
     The state machine goes back with the log, so it needs no stable ids, and its endings must be applied again. The
-    stable id is taken if an identical command was forgotten, but its follow-up is still remembered.
+    stable id is taken if an earlier ending in the same state has left a full history.
     """
     row = command.rows[-1]
     if state.level >= STABLE_IDS_LEVEL and resource != MACHINE:
-        name = stable_id(command, row.state, times_entered(command, row.state, row))
+        name = stable_id(state, command, row.state, times_entered(command, row.state, row))
         if name not in state.index_queue and name not in state.commands:
             return name
-    return positional_id(state, command.operation_id, row)
+    return _positional_id(state, command.operation_id, row)
 
 
 def follow_up_id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
     """The id of the follow-up that reports the history row ``ending``. It names no command if none is remembered."""
-    for name in _stable_candidates(command, ending) if state.level >= STABLE_IDS_LEVEL else ():
-        # A follow-up has the time of its ending. One with another time belongs to an earlier use of the command's id.
+    for name in _stable_candidates(state, command, ending) if state.level >= STABLE_IDS_LEVEL else ():
+        # A follow-up has the time of its ending. One with another time reports an ending that has left the history.
         if isinstance(waiting := state.index_queue.get(name), FollowUp):
             if waiting.time_ns == ending.time_ns:
                 return name
         elif (placed := state.commands.get(name)) and placed.submitted_ns == ending.time_ns:
             return name
-    return positional_id(state, command.operation_id, ending)
+    return _positional_id(state, command.operation_id, ending)
 
 
-def _stable_candidates(command: CommandRecord, ending: HistoryRow) -> Iterator[str]:
+def _stable_candidates(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> Iterator[str]:
     """A full history may have lost earlier endings since this one was counted."""
     count, trimmed = times_entered(command, ending.state, ending), len(command.rows) >= HISTORY_ROWS_MAX
-    return (stable_id(command, ending.state, count + more) for more in range(1 + trimmed * _TRIMMED_MAX))
+    return (stable_id(state, command, ending.state, count + more) for more in range(1 + trimmed * _TRIMMED_MAX))

@@ -24,10 +24,11 @@ from .bookkeeping import HISTORY_ROWS_MAX, drop_loss, put_loss
 from .codec import LANE_BYTES_MAX, OMITTED_RESULT, PAYLOAD_BYTES_MAX, Definitions, Enqueue, Enqueued, digest_fields
 from .command_state import CommandState
 from .enqueued import record_of
-from .follow_up_ids import follow_up_id_of, is_stable_id, new_follow_up_id, positional_id
+from .follow_up_ids import follow_up_id_of, is_stable_id, new_follow_up_id
+from .lifecycle import SubmitResult
 from .loss_table import LossStatus, Lost
 from .on_end import FOLLOW_UP_PREFIX, OnEndInLane, by_effect, is_follow_up_id
-from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, SubmitResult, attach_metadata
+from .record import AT_REST, TERMINAL, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
@@ -112,7 +113,7 @@ def _is_abandoned(state: OutboxState, command: CommandRecord) -> bool:
 
 
 def _report(
-    command: CommandRecord, follow_up_id: str, resource: str, effect: str, lane: str, term: int = 0
+    command: CommandRecord, follow_up_id: str = "", resource: str = "", effect: str = "", lane: str = "", term: int = 0
 ) -> FollowUp:
     """The follow-up for the command's latest ending."""
     return FollowUp(
@@ -130,7 +131,6 @@ def _report(
         error=command.error,
         request=command.payload,
         metadata=dict(sorted(command.metadata.items())),
-        command_submitted_ns=command.submitted_ns if is_stable_id(follow_up_id) else 0,
     )
 
 
@@ -232,7 +232,7 @@ def _command_of(state: OutboxState, follow_up: FollowUp, enqueue: Enqueue, index
     command = CommandRecord(
         follow_up.id,
         *fields,
-        _digest_of(follow_up, fields[-1]),
+        digest_fields(*fields),
         index,
         follow_up.term,
         follow_up.time_ns,
@@ -269,26 +269,6 @@ def origin_of(command: CommandRecord) -> str | None:
         return None  # This is not a follow-up. Earlier versions let clients submit ids of the same form.
 
 
-def give_positional_id(state: OutboxState, follow_up: CommandRecord) -> None:
-    """Rename an unfinished follow-up whose stable id is taken at its resource. It keeps its place in its lane."""
-    old, command = follow_up.operation_id, state.commands.get(origin_of(follow_up) or "")
-    rows = [row for row, each in follow_ups_of(state, command) if each is follow_up] if command else []
-    # The command finds its follow-up by this id. If the command is forgotten, any new id will do.
-    new = positional_id(state, command.operation_id, rows[0]) if command and rows else ""
-    new = new or positional_id(state, old, follow_up.rows[0])
-    if state.captures.active:
-        state.captures.keep(follow_up)
-    before = command_hash_sum(follow_up)
-    del state.by_id[old]
-    follow_up.operation_id, state.by_id[new] = new, follow_up
-    state.hash_sum = sum_of(state.hash_sum - before + command_hash_sum(follow_up))
-    links = state.newer_endings.items()
-    state.newer_endings = {key.replace(old, new): value.replace(old, new) for key, value in links}
-    for loss in [table[old] for table in state.losses.by_id.values() if old in table]:
-        drop_loss(state, loss)
-        put_loss(state, replace(loss, number=state.losses.next_number, operation_id=new))
-
-
 def _lane_of(command: CommandRecord) -> str:
     """The lane for a command's follow-ups, so that several follow-ups of one command are delivered in order.
 
@@ -307,22 +287,10 @@ def _shared_lane(command: CommandRecord) -> str:
     return FOLLOW_UP_PREFIX + hashlib.blake2b(name.encode(), digest_size=16).hexdigest()
 
 
-def corrected(state: OutboxState, follow_up: CommandRecord, command: CommandRecord) -> tuple[bytes, bytes]:
-    """The payload and the digest with which the follow-up reports the command's latest ending."""
-    report = _report(command, follow_up.operation_id, follow_up.resource, follow_up.effect, follow_up.lane)
-    payload = _payload_of(report, enqueue_entry(report), state.level)
-    return payload, _digest_of(report, payload)
-
-
-def _digest_of(follow_up: FollowUp, payload: bytes) -> bytes:
-    """An identical command that returns after the retention has follow-ups with the same stable ids and payloads.
-
-    A ledger may still have those. The time in the digest makes it refuse the id, and not answer with the old success.
-    """
-    digest = digest_fields(follow_up.resource, follow_up.effect, follow_up.lane, payload)
-    if not follow_up.command_submitted_ns:
-        return digest
-    return hashlib.blake2b(b"%d:%b" % (follow_up.command_submitted_ns, digest), digest_size=len(digest)).digest()
+def payload_for(state: OutboxState, command: CommandRecord) -> bytes:
+    """The payload that reports the command's latest ending."""
+    follow_up = _report(command)
+    return _payload_of(follow_up, enqueue_entry(follow_up), state.level)
 
 
 def _payload_of(follow_up: FollowUp, enqueue: Enqueue, level: int) -> bytes:

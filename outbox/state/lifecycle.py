@@ -41,10 +41,8 @@ from .codec import (
     unknown_entry,
 )
 from .command_state import CommandState
-from .follow_up_ids import is_stable_id
-from .follow_ups import give_positional_id
 from .operation_id import id_bound
-from .record import AT_REST, CommandRecord, HistoryRow, RecordOfRow, SubmitResult, attach_metadata
+from .record import AT_REST, CommandRecord, HistoryRow, RecordOfRow, attach_metadata
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import counters_hash, record_hash, row_hash, row_prefix_crc, schedule_hash, submission_hash, sum_of
@@ -67,15 +65,25 @@ _TRIGGERS = {
     int(AttemptVerdict.IN_DOUBT): Trigger.DOUBT,
     int(AttemptVerdict.UNANSWERED): Trigger.RETRY,
     int(AttemptVerdict.NO_RESPONSE): Trigger.RELEASE,
-    int(AttemptVerdict.RENAMED): Trigger.RELEASE,
     int(AttemptVerdict.DROPPED): Trigger.DROP,
 }
 _MAYBE_APPLIED = frozenset({int(AttemptVerdict.UNANSWERED), int(AttemptVerdict.NO_RESPONSE)})
-_NEVER_APPLIED = frozenset({int(AttemptVerdict.REJECTED), int(AttemptVerdict.RENAMED), int(AttemptVerdict.DROPPED)})
+_NEVER_APPLIED = frozenset({int(AttemptVerdict.REJECTED), int(AttemptVerdict.DROPPED)})
 _FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
 _VERDICTS = frozenset(int(verdict) for verdict in AttemptVerdict)
 _NO_ROWS: list[HistoryRow] = []
 _NO_METADATA: dict[str, str] = {}
+
+
+class SubmitResult(NamedTuple):
+    """The result of applying a submission."""
+
+    record: CommandRecord
+    """The new or existing command with that id."""
+    replayed: bool
+    """Whether the same command was submitted before."""
+    reused: bool
+    """Whether the submission was refused because its id belongs to a different command."""
 
 
 class Expired(NamedTuple):
@@ -293,8 +301,6 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
     after = TRANSITIONS[trigger].get(command.state)
     if after is None or command.state is not _DISPATCHED or (command.attempt, command.token) != (row.attempt, token):
         return False
-    if row.verdict == AttemptVerdict.RENAMED and is_stable_id(command.operation_id):
-        give_positional_id(state, command)
     begin_change(state, command)
     command.error = row.error
     command.failures += trigger in _FAILURES

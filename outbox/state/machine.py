@@ -29,8 +29,7 @@ from . import (
     retention,
     uncertainty,
 )
-from .lifecycle import Expired
-from .record import SubmitResult
+from .lifecycle import Expired, SubmitResult
 from .sealing import seal
 from .snapshot import CapturedChunks, load
 from .state import OutboxState
@@ -136,8 +135,7 @@ class OutboxMachine(OutboxState):
         """
         if not self.forgotten or not any(self.retention):
             return 0
-        lowest = min(filter(None, (self.by_index.first(), self.archive.lowest_index())), default=0)
-        return lowest or self.last_applied + 1
+        return self.lowest_remembered
 
     def next_forgetting_ns(self) -> int:
         """The cluster time at which a command is next forgotten, or erased from the archive's files; 0 if never."""

@@ -123,17 +123,6 @@ class RecordOfRow(RecordWithMetadata):
     receipt: bytes = b""  # type: ignore[misc]  # a class variable in the base
 
 
-class SubmitResult(NamedTuple):
-    """The result of applying a submission."""
-
-    record: CommandRecord
-    """The new or existing command with that id."""
-    replayed: bool
-    """Whether the same command was submitted before."""
-    reused: bool
-    """Whether the submission was refused because its id belongs to a different command."""
-
-
 def attach_metadata(command: CommandRecord, metadata: Mapping[str, str], receipt: bytes = b"") -> CommandRecord:
     """A copy of a command with this metadata and receipt. Call this before adding the command to the state."""
     if not (metadata or receipt):

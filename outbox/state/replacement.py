@@ -14,10 +14,10 @@ from .bookkeeping import begin_change, finish_change
 from .codec import Command, Replace, decode, decode_submission
 from .command_state import CommandState
 from .follow_ups import create_follow_ups
-from .lifecycle import Expired, apply_command
+from .lifecycle import Expired, SubmitResult, apply_command
 from .loss_table import Lost
 from .on_end import is_follow_up_id
-from .record import TERMINAL, CommandRecord, SubmitResult
+from .record import TERMINAL, CommandRecord
 from .related_ids import replacement_id
 from .revival import FROM_THE_LEDGER, KEY_REUSED, amend, replaced_by, replaced_note
 from .state import OutboxState

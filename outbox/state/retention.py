@@ -11,7 +11,13 @@ from __future__ import annotations
 
 from itertools import takewhile
 
-from ...base.levels import FAILED_FOLLOW_UPS_LEVEL, PURGE_LEVEL, SCHEDULED_IDS_LEVEL, UUID_VARIANT_LEVEL
+from ...base.levels import (
+    FAILED_FOLLOW_UPS_LEVEL,
+    PURGE_LEVEL,
+    SCHEDULED_IDS_LEVEL,
+    STABLE_IDS_LEVEL,
+    UUID_VARIANT_LEVEL,
+)
 from ...raft.core.entry import Entry
 from .blocks import Run
 from .bookkeeping import drop_loss
@@ -102,6 +108,8 @@ def forget_old(state: OutboxState) -> None:
         last_ns = ended_ns
         count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
         state.forgotten += count
+        if ended_ns >= state.rounds.began_ns and state.incarnations and state.level >= STABLE_IDS_LEVEL:
+            state.rounds = state.rounds.next(state.last_applied, state.cluster_time_ns, state.lowest_remembered)
         # An outdated copy of a redriven command is not counted as forgotten, but removing it uses up the budget too.
         enough -= not count
         if time_ns > state.forgotten_ids_ns:

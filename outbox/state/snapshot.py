@@ -22,6 +22,7 @@ from .loss_table import CommandLoss
 from .on_end import OnEnd, OnEndInLane, by_effect, rows_of
 from .record import FINAL, CommandRecord, RecordOfRow, as_stored
 from .retention import forget_run
+from .rounds import Rounds
 from .runs import Run
 from .state import ActivationRecord, Contradiction, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
@@ -31,8 +32,8 @@ FORMAT_VERSION = 10
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
 Version 6 added two fields to that chunk. Version 7 is that of feature level 5. Version 8 added receipts, losses,
 the commands of state machines, failed follow-ups, and the times that health needs.
-Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled, and
-contradictions."""
+Version 9 is that of feature level 7. Version 10 added the selections that are being cancelled,
+contradictions and rounds."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7, 6: 8, 7: 9, 8: 10}
 """The version that is written at each feature level."""
 _LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
@@ -48,6 +49,7 @@ _BLOCK = b"B"
 _FOLLOW_UP = b"F"
 _ENQUEUED = b"E"
 _LOSSES = b"L"
+_ROUNDS = b"R"
 _TAIL = b"T"
 _DIGEST_BYTES = 16
 
@@ -75,7 +77,10 @@ class ArchiveHead(NamedTuple):
 
 
 class Additions(msgspec.Struct, omit_defaults=True):
-    """The state of the feature levels from 3. It is stored as a map, so the field names are part of the format."""
+    """The state of the feature levels from 3. It is stored as a map, so the field names are part of the format.
+
+    It must not get a sixteenth field, with which msgspec would write a longer header at every level.
+    """
 
     fenced_terms: list[tuple[str, int]] = []
     purge: Purge | None = None
@@ -163,6 +168,8 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             contradictions=list(state.contradictions.values()),
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
+    if state.rounds.current:
+        chunks.append(_ROUNDS + _ENCODER.encode(state.rounds))
     blocks, table = (_BLOCK + each.read(0, each.name.size) for each in loose), list(state.losses.by_number.values())
     parts = (table[first : first + COMMANDS_PER_CHUNK] for first in range(0, len(table), COMMANDS_PER_CHUNK))
     return chain(chunks, follow_ups, blocks, (_LOSSES + _ENCODER.encode(part) for part in parts))
@@ -233,6 +240,8 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
             _load_enqueued(state, chunk)
         elif kind == _LOSSES:
             _load_losses(state, chunk)
+        elif kind == _ROUNDS:
+            _load_rounds(state, chunk)
         elif kind == _COMMANDS:
             _load_records(state, chunk)
         else:
@@ -302,6 +311,13 @@ def _load_additions(state: OutboxState, chunk: bytes) -> Additions:
     state.cancelling = dict(additions.cancelling)
     state.contradictions = {each.operation_id: each for each in additions.contradictions}
     return additions
+
+
+def _load_rounds(state: OutboxState, chunk: bytes) -> None:
+    try:
+        state.rounds = msgspec.msgpack.decode(memoryview(chunk)[1:], type=Rounds)
+    except msgspec.DecodeError as error:
+        raise _corrupt(f"its rounds cannot be decoded: {error}") from error
 
 
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:

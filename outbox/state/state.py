@@ -16,6 +16,7 @@ from .command_state import CommandState
 from .loss_table import LossTable
 from .on_end import AnyOnEnd
 from .record import TERMINAL, CommandRecord
+from .rounds import Rounds
 from .runs import Run
 from .tables import ID_PARTS, INDEX_BITS, RecordsById, RecordsByIndex, Remembered
 
@@ -83,8 +84,6 @@ class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     error: str
     request: bytes
     metadata: dict[str, str] = {}
-    command_submitted_ns: int = 0
-    """Set only if the follow-up has a stable id, because only then is it a part of the digest."""
 
 
 class OutboxState:
@@ -128,6 +127,8 @@ class OutboxState:
         """How many commands the retention has removed so far."""
         self.forgotten_ids_ns = 0
         """The latest timestamp in the id of any forgotten command. An unknown id up to this time may have been used."""
+        self.rounds = Rounds()
+        """Counted only from feature level 8, and only if an effect has ever had ``on_end``."""
         self.purge = Purge()
         self.counts: dict[str, dict[CommandState, int]] = {}
         """By resource: how many commands are in each state."""
@@ -180,6 +181,11 @@ class OutboxState:
         """Every command up to this lane position is finished or dead."""
         firsts = [next(iter(pending.values())).lane_position for pending in self.pending.values() if pending]
         return min(firsts) - 1 if firsts else self.last_applied
+
+    @property
+    def lowest_remembered(self) -> int:
+        """The lowest log index of any remembered command, or else the index of the next entry."""
+        return min(filter(None, (self.by_index.first(), self.archive.lowest_index())), default=self.last_applied + 1)
 
     @property
     def in_order(self) -> list[CommandRecord]:

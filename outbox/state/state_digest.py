@@ -176,6 +176,8 @@ def digest_of(state: OutboxState) -> bytes:
         summary += _encode((state.incarnations, sorted(state.on_end.items())))
     if state.strengthened or state.newer_endings:
         summary += _encode((sorted(state.strengthened.items()), state.newer_endings))
+    if state.rounds.current:
+        summary += _encode((state.rounds.current, state.rounds.began_ns))
     if state.losses.changed_ns:
         summary += _encode(state.losses.changed_ns)
     version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION

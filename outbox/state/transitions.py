@@ -45,9 +45,7 @@ class AttemptVerdict(IntEnum):
     """Like NOT_ATTEMPTED, but the attempt may have been applied. The resource would recognise a repeat."""
     REJECTED = 8
     """Like FAILED, and the rejection covers the earlier attempts too. Needs feature level 4."""
-    RENAMED = 9
-    """Like NOT_ATTEMPTED, and the follow-up gets another id, because its ledger has that one. Needs feature level 8."""
-    DROPPED = 10
+    DROPPED = 9
     """The follow-up is cancelled, because its resource may have a later ending. Needs feature level 8."""
 
 

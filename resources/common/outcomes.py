@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, FinalRejection
+from ...outbox.state.follow_up_ids import is_stable_id
 from ...raft.core.entry import new_tuple
 
 RESULT_BYTES_MAX = 64 * 1024
@@ -22,6 +23,12 @@ class Known(NamedTuple):
 
     digest: bytes
     result: bytes
+
+    def is_of(self, attempt: Attempt) -> bool:
+        """A follow-up with a stable id stays the same follow-up if its command has another result after a restore."""
+        if self.digest == attempt.digest:
+            return True
+        return bool(self.digest and self.result) and is_stable_id(attempt.operation_id)
 
 
 def succeeded(result: bytes) -> AttemptOutcome:
@@ -66,7 +73,7 @@ def unknown_effect(attempt: Attempt) -> AttemptOutcome:
 
 
 def replay(attempt: Attempt, known: Known) -> AttemptOutcome:
-    if known.digest != attempt.digest:
+    if not known.is_of(attempt):
         return failed(f"OPERATION_ID_REUSED: {attempt.operation_id!r} was applied with another payload, effect or lane")
     return replayed(known.result)
 

@@ -15,11 +15,12 @@ from ...api.commands import CancelCommand
 from ...api.sources import FindRows, WaitingRow, WaitingRows
 from ...base.errors import Busy, NotLeader
 from ...base.holds import HELD, RELEASE
-from ...base.levels import METADATA_LEVEL
+from ...base.levels import METADATA_LEVEL, RECEIPTS_LEVEL
 from ...base.replies import Reply
 from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.dispatch.proposing import propose
-from ...outbox.state.codec import ONLY_TO_CANCEL_NS, Command, encode, with_metadata
+from ...outbox.state.codec import ONLY_TO_CANCEL_NS, Command, encode, with_metadata, with_receipt
+from ...outbox.state.receipt import receipt_encoder
 from ...raft.node.calls import contained
 from ..sources.agreement.events import source_key
 from ..sources.coordinator import SourceCoordinator
@@ -86,8 +87,12 @@ class HeldRows:
         tenure.check_may_end(coming.command.resource)
         metadata = coming.command.metadata if records.levels.level >= METADATA_LEVEL else None
         command = Command(*coming.command[:5], _not_before_ns(coming, records.effects.now_ns()))
-        entry = encode(with_metadata(command, metadata or None))
-        if len(entry) > records.loop.raft.options.entry_bytes_max:
+        entry, bytes_max = encode(with_metadata(command, metadata or None)), records.loop.raft.options.entry_bytes_max
+        if records.levels.level >= RECEIPTS_LEVEL:
+            # The receipt shows the relay that the row is this command's own, and does not follow its cancellation.
+            # It names no table and no stamp, because the row has not been taken, and so cannot be lost.
+            entry = with_receipt(entry, receipt_encoder(0, 0)(coming.row.id, coming.row.created_s), bytes_max)
+        if len(entry) > bytes_max:
             reply(None, None)  # The relay will refuse this row, and the caller learns that it is not in the log.
             return
         lost = NotLeader("leadership was lost meanwhile", next_step="retry")

@@ -117,12 +117,11 @@ class KeptEndings:
         ending = (self.of_follow_up(origin) or self.own(origin)) if origin else self._latest.get(report.command_id)
         if ending is None or (name := ending.follow_up) is None:
             return None
-        if not is_stable_id(command.operation_id) or (name and not is_stable_id(name)):
+        is_reported = bool(name) and report.state is ending.reported
+        if not is_stable_id(command.operation_id) or (is_reported and name != command.operation_id):
             return self._renamed.ending_for(command, report.state, origin, ending, name)
         if incarnation_of(self._machine, command) <= ending.incarnation:
             return None  # The backup had this follow-up.
-        is_new = name == command.operation_id or (name and name not in self._machine.commands)
-        if is_new and report.state is ending.reported:
-            # The ids differ if the command had entered this state more often than it has in this log.
+        if is_reported:
             return self._latest.get(name) or unfinished_follow_up(ending)
         return superseded_follow_up(ending, origin)

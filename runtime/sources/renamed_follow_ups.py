@@ -9,7 +9,8 @@ its resource cannot recognise the repeat. With ``keep_rows``, four measures make
   into the log, and :class:`Predecessors` looks that up in the ledger, after the claim and before the activation.
 - :func:`held_for_copy` holds the follow-ups that a restored copy of the cluster would repeat.
 
-Follow-ups with stable ids need none of this.
+A follow-up with a stable id needs none of this, unless a kept ending names another id for it. That happens if the level
+was raised after the backup, or if a kept row enters the restored log in a later round (see ``outbox/state/rounds.py``).
 """
 
 from __future__ import annotations

@@ -53,7 +53,6 @@ _AFTER = {
     AttemptVerdict.IN_DOUBT: (CommandState.IN_DOUBT,),
     AttemptVerdict.UNANSWERED: (CommandState.RETRY_WAIT,),
     AttemptVerdict.NO_RESPONSE: _FREE,
-    AttemptVerdict.RENAMED: _FREE,
     AttemptVerdict.DROPPED: (CommandState.CANCELLED,),
 }
 _COUNTED = (
@@ -65,9 +64,9 @@ _COUNTED = (
 )
 """The verdicts that count towards the limit on failed attempts."""
 _UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.NO_RESPONSE)
-_SURE = (AttemptVerdict.REJECTED, AttemptVerdict.RENAMED, AttemptVerdict.DROPPED)
+_SURE = (AttemptVerdict.REJECTED, AttemptVerdict.DROPPED)
 """The verdicts that speak for the earlier attempts too."""
-_AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, AttemptVerdict.RENAMED, *_UNSURE)
+_AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, *_UNSURE)
 """Verdicts that lead to another attempt unless the command is cancelled."""
 
 

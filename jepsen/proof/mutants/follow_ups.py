@@ -27,7 +27,7 @@ MUTANTS = (
         "all endings of a command have one id",
         follow_up_ids.new_follow_up_id,
         "row = command.rows[-1]",
-        "return stable_id(command, '', 0)",
+        "return stable_id(state, command, '', 0)",
     ),
     _mutant(
         "a restore renames a follow-up",

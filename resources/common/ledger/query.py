@@ -41,7 +41,7 @@ def answer(
     The ledger may have dropped its records up to the position ``forgotten``.
     """
     if known is not None:
-        return Answered(Found.APPLIED, known.result) if known.digest == attempt.digest else ID_TAKEN
+        return Answered(Found.APPLIED, known.result) if known.is_of(attempt) else ID_TAKEN
     if would_be_kept(claimed.incarnation, attempt.index, forgotten):
         return Answered(Found.NOT_APPLIED)
     return UNKNOWN

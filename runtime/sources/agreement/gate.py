@@ -70,7 +70,7 @@ class AgreementGate(SourceGate):
 
     def redefine(self, names: Collection[str], keeping: Collection[str]) -> None:
         self._records.redefine(names)
-        self._keeping, self.keeps_endings = keeping, bool(keeping)
+        self._keeping = keeping
         self._unanswered.intersection_update(names)
         self._undelivered.intersection_update(names)
         self.checking.intersection_update(names)

@@ -9,7 +9,6 @@ from typing import NamedTuple
 from fencepost.base.token import FencingToken
 from fencepost.outbox.state.codec import Retention
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.outbox.state.follow_up_ids import is_stable_id
 from fencepost.outbox.state.record import FINAL, TERMINAL, CommandRecord, HistoryRow
 from fencepost.outbox.state.retention import COUNT_AGE_NS
 from fencepost.outbox.state.state import OutboxState
@@ -86,9 +85,6 @@ def step_violations(before: View, after: View) -> Iterator[str]:
         yield "one entry made more than one command"
     for operation_id, old in before.commands.items():
         new = after.commands.get(operation_id)
-        if new is None and is_stable_id(operation_id) and old.state is CommandState.DISPATCHED:
-            renamed = (each for each in after.commands.values() if each.identity[1:] == old.identity[1:])
-            new = next((each._replace(identity=old.identity) for each in renamed), None)
         if new is None:
             if not _may_be_forgotten(old, before, after):
                 yield f"command {operation_id!r} is gone"

@@ -11,11 +11,11 @@ from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.outbox.state.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
 from fencepost.outbox.state.follow_up_ids import is_stable_id
 from fencepost.outbox.state.follow_ups import find_command, follow_ups_of, origin_of
-from fencepost.outbox.state.invariants import check
-from fencepost.outbox.state.loss_table import LossStatus, Lost
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import ENDINGS, MACHINE, OnEndInLane
+from fencepost.outbox.state.rounds import Rounds
 from fencepost.outbox.state.transitions import AttemptVerdict, Ruling
+from fencepost.runtime.sources.agreement.cluster_ids import dev_incarnation
 
 from .script import RESOURCE, Script
 
@@ -249,7 +249,7 @@ def test_links_between_delivered_follow_ups_do_not_pile_up():
 def test_stable_ids_never_change():
     script = script_with(level=8)
     end(script, verdict=AttemptVerdict.DEAD, error="503")
-    assert list(script.machine.index_queue) == ["on-end-64463658710b57ab1e1da99fc678ae0d"]
+    assert list(script.machine.index_queue) == ["on-end-0feb0c7cb99d57ab1e1d4f4df87ba87b"]
 
 
 def test_stable_id_depends_on_the_command_and_its_ending_and_not_on_the_log():
@@ -265,7 +265,7 @@ def test_stable_id_depends_on_the_command_and_its_ending_and_not_on_the_log():
 
 
 def test_ending_for_the_state_machine_has_a_positional_id():
-    """The machine remembers a delivered id for a while, and would skip the ending of an identical later command."""
+    """The machine goes back with the log, so a kept success of its ending must not count after a restore."""
     script = script_with(level=8)
     script.write(Definitions(1, [(RESOURCE, "credit", OnEnd(MACHINE, "settle"))]))
     end(script)
@@ -285,19 +285,46 @@ def test_endings_find_their_follow_ups_while_earlier_ones_leave_the_history():
     assert [each for _, each in follow_ups_of(script.machine, command)] == placed[1:]
 
 
-def test_renamed_follow_up_stays_with_its_command_and_stays_outdated():
-    script = script_with(level=8)
-    command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
-    script.write(Resolve("a", Ruling.DONE, 0, None, b"7", "checked"))
-    first, second = enqueue(script)
-    old = first.operation_id
-    script.write(codec.Losses(Lost.ROW, "shop", LossStatus.OPEN, ["a"]))
-    deliver(script, first, AttemptVerdict.RENAMED)
-    assert (first.state, old in script.machine.commands) == ("committed", False)
-    assert [each for _, each in follow_ups_of(script.machine, command)] == [first, second]
-    assert set(script.machine.losses.by_id[Lost.ROW]) == {"a", first.operation_id, second.operation_id}
-    assert follow_ups.overtaken_by(script.machine, first) == second.operation_id
-    check(script.machine)
+def test_identical_command_gets_another_stable_id_each_time_that_it_returns():
+    script, ids = script_with(level=8), []
+    script.write(codec.Retention(1000, 0))
+    oldest = end(script, "oldest", AttemptVerdict.DEAD, error="503")
+    (first,) = enqueue(script)
+    for _ in range(4):
+        end(script)
+        ids += [each.operation_id for each in enqueue(script)]
+        for _ in range(2):
+            script.time_ns += 600
+            end(script, f"other-{script.index}")
+            enqueue(script)
+        assert "a" not in script.machine.commands
+        (restored := OutboxMachine()).restore(script.machine.snapshot())
+        assert restored.state_digest() == script.machine.state_digest()
+        script.machine = restored
+    assert len(set(filter(is_stable_id, ids))) == 4
+    assert [each.operation_id for _, each in follow_ups_of(script.machine, oldest)] == [first.operation_id]
+
+
+def test_rounds_last_a_retention_period_and_do_not_pile_up():
+    script = script_with(("failed",), level=8)
+    script.write(codec.Retention(1000, 0))
+    for number in range(100):
+        script.time_ns += 100
+        end(script, f"command-{number}")
+    assert (script.machine.rounds.current, len(script.machine.rounds.began_after) <= 2) == (9, True)
+
+
+@pytest.mark.parametrize(("name", "is_same"), [("charge-1", False), ("018f0000-0000-7000-8000-000000000000", True)])
+def test_only_an_id_that_can_be_used_again_depends_on_its_round_and_on_the_run_of_dev(name, is_same):
+    def id_of(*, incarnation=1, rounds=0):
+        script = script_with(incarnation=incarnation, level=8)
+        script.machine.rounds = Rounds(rounds)
+        end(script, name)
+        return enqueue(script)[0].operation_id
+
+    assert (
+        len({id_of(), id_of(rounds=1), id_of(incarnation=dev_incarnation(2 * 10**18, kept=False))}) == 3 - 2 * is_same
+    )
 
 
 def test_positional_id_is_kept_for_an_ending_from_before_the_upgrade():

@@ -85,5 +85,3 @@ async def test_identical_command_is_shipped_again_after_the_retention(shop):
         (follow_up,) = (await client.get("charge-1")).follow_ups
         await eventually_async(is_forgotten)
         assert await shop.sell(client) == ["ch_1", "ch_1"]
-        (renamed,) = (await client.get("charge-1")).follow_ups
-        assert renamed.id != follow_up.id

@@ -69,7 +69,7 @@ def tables(shop):
 
 
 async def settles(shop):
-    """Wait until a later row has run, and the table is empty."""
+    """Wait until a later row has run."""
     await take(shop, "last", '"last"')
     await reaches(shop, "last", "succeeded")
 
@@ -107,6 +107,7 @@ async def test_cancellations_of_every_kind_hold_after_the_release(shop):
         assert sorted(shop.charged) == ["again", "last", "row-stays", "stays"]
         states = [str((await shop.client.get(name)).state) for name in ("by-id", "by-row", "row-by-id")]
         assert states == ["in-doubt", "in-doubt", "cancelled"]
+        assert not shop.execute("SELECT operation_id, error FROM fencepost_outbox WHERE error > ''").fetchall()
 
 
 async def test_no_command_starts_before_a_slow_source_has_given_its_cancellations(shop, monkeypatch):

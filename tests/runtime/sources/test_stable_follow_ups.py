@@ -9,10 +9,11 @@ from fencepost import Wait
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.table import SimTable
 from fencepost.outbox.dispatch.policy import DispatchPolicy
-from fencepost.outbox.state.codec import Retention
+from fencepost.outbox.state.codec import OMITTED_RESULT, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
-from fencepost.outbox.state.on_end import OnEnd, OnEndInLane
+from fencepost.outbox.state.on_end import OnEnd
+from fencepost.resources.common.outcomes import Known
 
 from .recovering import sql
 from .reporting import Shop
@@ -71,17 +72,21 @@ def test_chain_takes_effect_once_through_two_restores(shop, in_backup):
         submit(shop, "paid", "cards")
         assert told(shop) == [("relay", "succeeded"), ("report", "succeeded")]
         assert shop.states("relay") + shop.states("report") == ["succeeded", "succeeded"]
-        assert shop.follow_ups("paid")[0].result == b"3" or not in_backup
+        assert shop.follow_ups("paid")[0].result == b"3"
         restore(shop, saved, "cards")
 
 
-def test_ending_with_another_result_counts_as_delivered(shop):
+@pytest.mark.parametrize("is_refused", [False, True], ids=["this release's ledger", "another ledger"])
+def test_ending_with_another_result_counts_as_delivered(shop, monkeypatch, is_refused):
+    if is_refused:
+        monkeypatch.setattr(Known, "is_of", lambda known, attempt: known.digest == attempt.digest)
     saved = shop.save_log()
     submit(shop, "sent", "mail")
     restore(shop, saved, "mail")
     submit(shop, "sent", "mail")
     (follow_up,) = shop.follow_ups("sent")
     assert (json.loads(follow_up.payload)["result"], follow_up.state) == (5, "succeeded")
+    assert follow_up.result == (OMITTED_RESULT if is_refused else b"3")
     assert (told(shop), shop.findings()) == ([("relay", "succeeded"), ("report", "succeeded")], [])
 
 
@@ -159,14 +164,12 @@ def test_failure_is_not_reported_after_the_success(shop):
 
 
 @pytest.mark.parametrize(
-    ("shop", "on_end"),
+    "on_end",
     [
-        pytest.param({}, OnEnd("db", "credit"), id="the ledger has no later ending"),
-        pytest.param({}, OnEnd("cards", "credit", ("in-doubt",)), id="no later ending is reported"),
-        pytest.param(KEEPING, OnEnd("cards", "credit"), id="no later ending is kept"),
-        pytest.param({}, OnEnd("mail", "report"), id="a later ending would be repeated"),
+        pytest.param(OnEnd("db", "credit"), id="the ledger has no later ending"),
+        pytest.param(OnEnd("cards", "credit", ("in-doubt",)), id="no later ending is reported"),
+        pytest.param(OnEnd("mail", "report"), id="a later ending would be repeated"),
     ],
-    indirect=["shop"],
 )
 def test_doubt_is_reported_if_it_overwrites_nothing(shop, on_end):
     redefine(shop, mail=on_end)
@@ -213,26 +216,50 @@ def test_each_failure_of_a_command_is_reported_once(shop):
 
 
 @pytest.mark.parametrize("shop", [SHORT], indirect=True)
-@pytest.mark.parametrize("was_restored", [False, True])
-@pytest.mark.parametrize("remembered_by", ["ledger", "log"])
-def test_identical_command_that_returns_after_the_retention_gets_its_follow_up(shop, was_restored, remembered_by):
-    redefine(shop, mail=OnEndInLane("db", "credit"))
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("target", ["db", "cards"])
+def test_identical_command_that_returns_after_the_retention_gets_its_follow_up(shop, is_restored, target):
+    redefine(shop, mail=OnEnd(target, "credit"))
     shop.resources["mail"].inner._effects["credit"] = lambda _: b"1"
-    if remembered_by == "log":
-        shop.call("resource.pause", name="db")
-    submit(shop, "daily", "mail", lane="ada")
-    if was_restored:
-        shop.restore(shop.save_log())
+    for times in (1, 2, 3):
+        submit(shop, "daily", "mail")
+        assert (told(shop), shop.findings()) == ([("credit", "succeeded")] * times, [])
+        shop.work(6)
+        if is_restored:
+            shop.restore(shop.save_log())
+            shop.work()
+
+
+@pytest.mark.parametrize("shop", [KEEPING], indirect=True)
+def test_doubt_is_not_reported_after_a_success_that_was_not_kept(shop, monkeypatch):
+    redefine(shop, mail=OnEnd("cards", "credit"))
+    saved = shop.save_log()
+    with monkeypatch.context() as patch:
+        patch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
+        shop.order("sent", "mail")
+        shop.work(0.5)
+    shop.restore(saved)
+    shop.work()
+    shop.call("command.resolve", id="sent", note="checked", **{"as": "done"})
+    assert [each.state for each in shop.follow_ups("sent")] == ["cancelled", "succeeded"]
+    assert told(shop) == [("credit", "succeeded")]
+
+
+@pytest.mark.parametrize("shop", [{"retention": Retention(20 * SECOND, 0), **KEEPING}], indirect=True)
+def test_kept_row_does_not_repeat_its_follow_up_in_a_later_round(shop):
     shop.work(10)
-    assert "daily" not in shop.node("n1").machine.commands
-    shop.call("resource.pause", name="db")
-    for name in ("daily", "next"):
-        submit(shop, name, "mail", lane="ada")
-    shop.call("resource.resume", name="db")
-    (daily,), (behind,) = shop.follow_ups("daily"), shop.follow_ups("next")
-    assert told(shop) == [("credit", "succeeded")] * 3
-    assert [name for _, name in shop.resources["db"].store.effects[-2:]] == [daily.operation_id, behind.operation_id]
-    assert (daily.state, daily.failures, shop.findings()) == ("succeeded", 0, [])
+    saved, ledger = shop.save_log(), shop.resources["db"]
+    ledger.hang()
+    shop.order("paid", "cards")
+    shop.work(1)
+    (before,) = shop.follow_ups("paid")
+    shop.kill("n1")
+    ledger.go_on()
+    shop.run_for(10 * SECOND)
+    shop.restore(saved)
+    shop.work()
+    assert shop.follow_ups("paid")[0].operation_id != before.operation_id
+    assert (told(shop), shop.findings()) == ([("relay", "succeeded"), ("report", "succeeded")], [])
 
 
 @pytest.mark.parametrize("shop", [KEEPING], indirect=True)
