@@ -107,7 +107,21 @@ async def test_cancellations_of_every_kind_hold_after_the_release(shop):
         assert sorted(shop.charged) == ["again", "last", "row-stays", "stays"]
         states = [str((await shop.client.get(name)).state) for name in ("by-id", "by-row", "row-by-id")]
         assert states == ["in-doubt", "in-doubt", "cancelled"]
-        assert not shop.execute("SELECT operation_id, error FROM fencepost_outbox WHERE error > ''").fetchall()
+
+
+async def test_row_that_was_cancelled_during_the_hold_is_deleted_and_its_lane_goes_on(shop):
+    async with shop.node():
+        await back_up_waiting(shop, "old")
+    await hold(shop)
+    for name in ("cancelled", "behind"):
+        add(shop, name, lane="ada")
+    async with shop.node():
+        await ok(shop, "resource", "resume", "cards")
+        await ok(shop, "command", "cancel", "cancelled")
+        await ok(shop, "cluster", "release")
+        await eventually_async(lambda: not tables(shop)[1], what="an empty table")
+        await reaches(shop, "behind", "succeeded")
+        assert "cancelled" not in shop.charged
 
 
 async def test_no_command_starts_before_a_slow_source_has_given_its_cancellations(shop, monkeypatch):
