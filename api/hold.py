@@ -29,13 +29,17 @@ class SourceCheck(Struct):
 
 
 class DueCommand(Struct):
-    """`source` is empty for a command of the log. With `in_doubt`, it goes in doubt instead of running."""
+    """`source` is empty for a command of the log. With `in_doubt`, it goes in doubt instead of running.
+
+    For a follow-up, `follows` is the id of its command.
+    """
 
     id: str
     resource: str
     effect: str
     source: str = ""
     in_doubt: bool = False
+    follows: str = ""
 
 
 class Released(Struct):

@@ -57,9 +57,7 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append("later cancellations are lost unless a source has kept them, so cancel those commands again")
     if machine.on_end and machine.level < STABLE_IDS_LEVEL:
         lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
-        lines.append(
-            "if the cluster was upgraded since, avoid that with  fencepost cluster upgrade  before the release"
-        )
+        lines.append("if the feature level was raised since, use --hold, and raise it again before the release")
     # From this level on, such a default id is derived from the ended command, so its resource recognises the repeat.
     if machine.level < VERDICTS_LEVEL and any(each.resource == MACHINE for each in machine.on_end.values()):
         lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
@@ -68,6 +66,6 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
     if machine.level >= SCOPES_LEVEL:
         lines.append(
             "leases granted since are unknown: a holder stops once it reaches the new cluster; "
-            "stop the holders that cannot, or wait for their TTL, before you start the nodes"
+            "stop the holders that cannot, or wait for their TTL, before the cluster begins to work"
         )
     return RestoreWarnings(uncertain, lines)

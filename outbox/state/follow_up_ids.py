@@ -1,8 +1,10 @@
 """The ids of follow-ups. They are replicated state, so a change to either form needs a new feature level.
 
-A *stable* id depends only on the command and its ending. A restored log therefore gives an ending the id that the lost
-log gave it, and the follow-up's resource recognises the repeat. A *positional* id depends on the log entry that ended
-the command, and so is new in every log. It is used below feature level 8, and wherever the stable id is taken.
+A *stable* id depends on the command, its ending and its round (see ``rounds``), but on no log entry. A restored log
+therefore gives an ending the id that the lost log gave it, and the follow-up's resource recognises the repeat.
+
+A *positional* id depends on the log entry that ended the command, and so is new in every log. It is used below feature
+level 8, and in the two cases that :func:`new_follow_up_id` names.
 """
 
 from __future__ import annotations
@@ -21,8 +23,8 @@ from .state import FollowUp, OutboxState
 _TAG = "57ab1e1d"
 """Eight digits in the middle of every stable id, which tell it from a positional one."""
 _TAG_AT = len(FOLLOW_UP_PREFIX) + 12
-_FROM_THE_CLOCK = 1 << 32
-"""``fencepost dev`` begins each new log with an incarnation above this, and may have seen the same commands before."""
+_DEV_INCARNATIONS_FROM = 1 << 32
+"""``fencepost dev`` makes the incarnation of each new log from the time. Its runs must not share follow-up ids."""
 _TRIMMED_MAX = 8
 """How many endings in one state may have left a full history, before the follow-ups of later ones are not found."""
 
@@ -42,11 +44,11 @@ def _identity(state: OutboxState, command: CommandRecord) -> str:
     """What tells the command from others that have had its id, and is the same when a restored log gets it again."""
     name = command.operation_id
     if is_follow_up_id(name):
-        return ""  # Its id says it all, and its digest changes with the result that it reports.
+        return ""  # No other command has had this id. The digest changes with the result that it reports.
     if time_in_id_ns(name) and has_uuid_variant(name):
         return command.digest.hex()  # Such an id is refused once its command is forgotten.
     first = state.incarnations[0][1] if state.incarnations else 0
-    return f"{command.digest.hex()}:{state.rounds.of(command.index)}:{first if first >= _FROM_THE_CLOCK else 0}"
+    return f"{command.digest.hex()}:{state.rounds.of(command.index)}:{first if first >= _DEV_INCARNATIONS_FROM else 0}"
 
 
 def _positional_id(state: OutboxState, command_id: str, ending: HistoryRow) -> str:
@@ -72,8 +74,8 @@ def times_entered(command: CommandRecord, ending: str, before: HistoryRow) -> in
 def new_follow_up_id(state: OutboxState, command: CommandRecord, resource: str) -> str:
     """The id of the follow-up for the ending that the command has just had.
 
-    The state machine goes back with the log, so it needs no stable ids, and its endings must be applied again. The
-    stable id is taken if an earlier ending in the same state has left a full history.
+    An ending for the state machine gets a positional id, because a restore takes the machine back with the log. So does
+    an ending whose stable id is in use, which happens if an earlier ending was trimmed from a long history.
     """
     row = command.rows[-1]
     if state.level >= STABLE_IDS_LEVEL and resource != MACHINE:

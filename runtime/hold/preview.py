@@ -17,6 +17,7 @@ from ...outbox.dispatch.scans import in_slices
 from ...outbox.resource import Guarantee
 from ...outbox.state.cancelling import is_being_cancelled
 from ...outbox.state.codec import digest
+from ...outbox.state.follow_ups import origin_of
 from ...outbox.state.on_end import MACHINE
 from ...outbox.state.record import AT_REST, TERMINAL
 from ...outbox.state.uncertainty import incarnation_start
@@ -85,7 +86,7 @@ class Preview:
                 if each.state in AT_REST or each.cancel_ns or is_being_cancelled(machine, each):
                     continue
                 in_doubt = each.resource in self._naked and start.inherited(each)
-                due = DueCommand(each.operation_id, each.resource, each.effect, in_doubt=in_doubt)
+                due = DueCommand(each.operation_id, each.resource, each.effect, "", in_doubt, origin_of(each) or "")
                 self._candidates[due.id] = _Candidate(due, each.digest, each.lane, each.not_before_ns, each.deadline_ns)
             await asyncio.sleep(0)
 

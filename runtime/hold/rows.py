@@ -15,7 +15,7 @@ from ...api.commands import CancelCommand
 from ...api.sources import FindRows, WaitingRow, WaitingRows
 from ...base.errors import Busy, NotLeader
 from ...base.holds import HELD, RELEASE
-from ...base.levels import METADATA_LEVEL, RECEIPTS_LEVEL
+from ...base.levels import RECEIPTS_LEVEL
 from ...base.replies import Reply
 from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.dispatch.proposing import propose
@@ -85,13 +85,13 @@ class HeldRows:
         if coming is None:
             raise Busy("the row has just changed, or its source has failed", next_step="retry")
         tenure.check_may_end(coming.command.resource)
-        metadata = coming.command.metadata if records.levels.level >= METADATA_LEVEL else None
+        records.levels.require("cancelling a row during a hold", RECEIPTS_LEVEL)
         command = Command(*coming.command[:5], _not_before_ns(coming, records.effects.now_ns()))
-        entry, bytes_max = encode(with_metadata(command, metadata or None)), records.loop.raft.options.entry_bytes_max
-        if records.levels.level >= RECEIPTS_LEVEL:
-            # The receipt shows the relay that the row is this command's own, and does not follow its cancellation.
-            # It names no table and no stamp, because the row has not been taken, and so cannot be lost.
-            entry = with_receipt(entry, receipt_encoder(0, 0)(coming.row.id, coming.row.created_s), bytes_max)
+        # The receipt shows the relay that the row is this command's own, and does not follow its cancellation. It names
+        # no table and no stamp, because the row has not been taken, and so cannot be lost.
+        receipt = receipt_encoder(0, 0)(coming.row.id, coming.row.created_s)
+        bytes_max = records.loop.raft.options.entry_bytes_max
+        entry = with_receipt(encode(with_metadata(command, coming.command.metadata or None)), receipt, bytes_max)
         if len(entry) > bytes_max:
             reply(None, None)  # The relay will refuse this row, and the caller learns that it is not in the log.
             return

@@ -1,11 +1,11 @@
 """Tells the rows that were written after their id's cancellation from those that a cancellation has withdrawn.
 
 Such a *late* row asks for new work under an id that will never run again. It has the content of a repeat, and deleting
-it would lose that work. So a row with the id of a cancelled command is late unless one of these speaks for it:
+it would lose that work. So a row with the id of a cancelled command is late, except in these cases:
 
 - It is the command's own row, which has outlasted a failover, or which a redone handler has written again.
 - Its table has a cancellation with a higher row id. This needs no clock, and also orders the rows of one transaction.
-- It is older than a time at which nobody had asked for the cancellation yet.
+- Its time of creation shows that it was written before the cancellation.
 """
 
 from __future__ import annotations
@@ -99,8 +99,10 @@ class LateRows:
         return round(row.created_s * SECOND) + MILLISECOND // 2 + self.clock_lag_ns
 
     def _uncancelled_until_ns(self, command: CommandRecord) -> int:
-        """The log has the time at which it applied a cancellation. A source may have held that for long before, and a
-        restored cluster repeats cancellations.
+        """A time before which the command's id had not been cancelled. It is 0 if no such time is known.
+
+        The time at which the log applied the cancellation may be too late. A source may have held the cancellation
+        for long before, and a restored cluster repeats cancellations.
         """
         name, history, is_restored = command.operation_id, command.rows, self._is_restored(command)
         times = [each.time_ns for each in history if each.time_ns == command.cancel_ns or _REQUEST in each.note]

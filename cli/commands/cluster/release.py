@@ -81,5 +81,6 @@ def _preview(body: Released, unchecked: tuple[str, ...]) -> Iterator[str]:
 
 def _command(command: DueCommand) -> str:
     row = f"  a row of source {command.source}" if command.source else ""
+    follows = f"  the follow-up of {command.follows}" if command.follows else ""
     doubt = "  (goes in doubt instead)" if command.in_doubt else ""
-    return f"  {command.id}  {command.resource} {command.effect}{row}{doubt}"
+    return f"  {command.id}  {command.resource} {command.effect}{row}{follows}{doubt}"

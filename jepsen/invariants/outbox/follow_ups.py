@@ -38,8 +38,8 @@ class OneFollowUp(Property):
         self._replay: Replay | None = None
         self._ids: dict[str, tuple[Entry, FollowUp]] = {}
         """Each follow-up and the entry that created it, by id. It includes follow-ups that were lost in a restore."""
-        self._first_ids: dict[tuple[str, bytes, str], str] = {}
-        """From feature level 8, the id for a command's first ending in a state, by its id, digest and state."""
+        self._first_ids: dict[tuple[str, bytes, str, int], str] = {}
+        """From feature level 8, the id for a command's first ending in a state, by id, digest, state and round."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
         self._endings: dict[str, tuple[int, CommandRecord]] = {}
@@ -110,7 +110,7 @@ class OneFollowUp(Property):
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
             if machine.level >= STABLE_IDS_LEVEL and on_end.resource != MACHINE:
-                self._check_stable(operation, own[0])
+                self._check_stable(operation, machine.rounds.of(operation.index), own[0])
             self.ledger.world.reports.add(own[0], self.ledger.incarnation)
             if self.ledger.world.reports.repeats(own[0].id):
                 self.ledger.unknowable.add(own[0].id)
@@ -133,14 +133,15 @@ class OneFollowUp(Property):
             raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
         self._lanes[operation.index] = follow_up.lane
 
-    def _check_stable(self, operation: CommandRecord, follow_up: FollowUp) -> None:
-        """Every log must give a command's first ending in a state the same id. No seed reuses a forgotten id."""
+    def _check_stable(self, operation: CommandRecord, in_round: int, follow_up: FollowUp) -> None:
+        """Every log that gets a command in the same round must give its first ending in a state the same id."""
         if sum(row.state == operation.state for row in operation.rows) > 1 or len(operation.rows) >= HISTORY_ROWS_MAX:
             return
         key = (
             operation.operation_id,
             b"" if is_follow_up_id(operation.operation_id) else operation.digest,
             operation.state,
+            in_round,
         )
         if (first := self._first_ids.setdefault(key, follow_up.id)) != follow_up.id:
             raise self.broken(f"{follow_up} had the id {first!r} before, so its resource would apply it again")

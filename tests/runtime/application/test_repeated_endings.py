@@ -1,8 +1,10 @@
 """A database handler's ledger tells an ending that a restore repeats from that of a new command with an old id."""
 
+import asyncio
 import shutil
 import sqlite3
 from contextlib import ExitStack, closing
+from datetime import timedelta
 from functools import partial
 
 import pytest
@@ -71,6 +73,19 @@ async def test_resubmitted_command_is_not_shipped_again_after_a_restore(shop, tm
     shop.result = result
     async with shop.node(), Client([client_address(shop.address)]) as client:
         assert await shop.sell(client) == shipped == ["ch_1", "ch_1"]
+
+
+async def test_held_cluster_lists_a_follow_up_with_its_command(shop, tmp_path):
+    endpoint = client_address(shop.address)
+    async with shop.node(), Client([endpoint]) as client:
+        await (await shop.outbox.submit(shop.charge, 5, id="renewal", not_before=timedelta(days=1))).committed()
+        await client.backup(tmp_path / "backup")
+    shutil.rmtree(shop.data)
+    assert run("snapshot", "restore", str(tmp_path / "backup"), str(shop.data), "--hold").exit_code == 0
+    async with shop.node(), Client([endpoint]) as client:
+        await client.cancel("renewal")
+        listed = await asyncio.to_thread(run, "cluster", "release", "--dry-run", "--endpoints", endpoint)
+    assert "db ship  the follow-up of renewal" in listed.stdout
 
 
 async def test_identical_command_is_shipped_again_after_the_retention(shop):
