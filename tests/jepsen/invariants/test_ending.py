@@ -37,6 +37,7 @@ def test_final_scan_passes_after_faults() -> None:
             world.run_for(900 * MILLISECOND)
             world.network.heal()
             world.start_all()
+        world.run_until(lambda: len(world.up()) == 3)  # A start takes a moment, and the load may be at rest already.
         run_until_idle(world, load)
         final_scan(world)
         assert len(it.ledger.leaderships) > 1
