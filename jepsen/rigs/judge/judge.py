@@ -143,6 +143,11 @@ class Judge:
             raise Violation(4, f"{left[0]['id']} is still listed after the printed repair")
         _report(4, wrong_refunds(self.read()))
 
+    def expect_hold(self, since: float) -> None:
+        _report(1, (f"{work} took effect during the hold" for work, at in self.read().applied if at > since))
+        if not self.check(strict=False):
+            raise Violation(2, "the cluster is held, but the check passes")
+
     def expect_no_alarm(self) -> None:
         if said := self.alarm() or self.check(strict=False):
             raise Violation(3, f"nothing is wrong, but the check fails: {said}")

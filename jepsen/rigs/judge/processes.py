@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 
 from ..servers import TIMEOUT_S, child_command
@@ -45,8 +45,15 @@ class Product:
 
     @cached_property
     def lacks(self) -> list[str]:
-        """The options of the shop that this release does not have."""
-        return subprocess.check_output([self.python, "-I", "-c", _LACKS], text=True).split()
+        """The options of the shop and its operator that this release does not have."""
+        ask = partial(subprocess.check_output, text=True)
+        restore = ask([self.python, "-I", "-m", "fencepost", "snapshot", "restore", "--help"])
+        return ask([self.python, "-I", "-c", _LACKS]).split() + ["--hold"] * ("--hold" not in restore)
+
+    @property
+    def renames_follow_ups(self) -> bool:
+        """Whether the release is below feature level 8, which came together with ``--hold``."""
+        return "--hold" in self.lacks
 
 
 class Processes:

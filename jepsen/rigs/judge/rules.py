@@ -78,7 +78,7 @@ class Order:
     cancelled_at: float = math.inf
     """When the shop confirmed the cancellation."""
     found_unpaid: bool = False
-    """Whether an operator has resolved the charge as failed after its cancellation."""
+    """Whether the cancellation is known to have worked: from an operator's resolution, or a report before a restore."""
     astray: bool = False
     """Whether it went to a primary that had lost its address. It then has no place among the orders of the new one."""
 

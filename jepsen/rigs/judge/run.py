@@ -63,6 +63,7 @@ def draw(seed: int, **fixed: Any) -> Plan:
     }
     if "failover" in fixed.get("events", drawn["events"]):
         drawn["primaries"] = (chance.choice(PRIMARIES),)
+    drawn["hold"] = random.Random(f"hold {seed}").random() < 0.7
     return Plan(seed, **{**drawn, **fixed, "form": form, "database": database})
 
 
@@ -71,8 +72,13 @@ def total_loss(seed: int, orders: int, **fixed: Any) -> Plan:
 
 
 def restore_series(seed: int, count: int, **fixed: Any) -> Plan:
-    """Two seeds in a row have each form. No query can hide that a finished mail has gone in doubt."""
-    return replace(Plan(seed, list(FORMS)[seed % 2], "postgres", "lively", ("restores",), restores=count), **fixed)
+    """Four seeds in a row have each form with and without the hold. Seeds from 5 on have ``keep_rows``.
+
+    No query can hide that a finished mail has gone in doubt.
+    """
+    form, hold = list(FORMS)[seed % 2], (seed - 1) // 2 % 2 == 0
+    plan = Plan(seed, form, "postgres", "lively", ("restores",), keep_rows=seed > 4, hold=hold, restores=count)
+    return replace(plan, **fixed)
 
 
 def failover_series(seed: int, count: int, **fixed: Any) -> Plan:

@@ -45,6 +45,8 @@ class Plan:
     load: str
     events: tuple[str, ...]
     keep_rows: bool = True
+    hold: bool = True
+    """Whether the operator restores and recovers with ``--hold``."""
     query: bool = False
     """Whether the ``naked`` effect can ask its provider."""
     attempts: int = 10_000
@@ -59,7 +61,8 @@ class Plan:
     pooler: bool = False
 
     def __str__(self) -> str:
-        return f"{self.seed} {self.form} {self.database} {self.load} {','.join(self.events)}"
+        options = " --no-keep-rows" * (not self.keep_rows) + " --no-hold" * (not self.hold)
+        return f"{self.seed} {self.form} {self.database} {self.load} {','.join(self.events)}{options}"
 
 
 class Site:
@@ -72,6 +75,7 @@ class Site:
         """What the events have measured, for the summary of the run."""
         self.random = random.Random(f"events {plan.seed}")
         self.keeps_rows = plan.keep_rows and "keep_rows" not in product.lacks
+        self.holds = plan.hold and "--hold" not in product.lacks
         self.note(repr(plan))
         self.database = DATABASES[plan.database](folder, stack)
         if isinstance(self.database, Postgres) and (plan.pooler or set(plan.primaries) != {"crashes"}):

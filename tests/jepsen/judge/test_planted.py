@@ -1,6 +1,7 @@
 """The judge catches faults that are planted in real processes, and passes the same plans without them."""
 
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -18,6 +19,8 @@ MAIL_LOSES_RESPONSES = Plan(10, "cluster", "sqlite", "steady", ("failing_custome
 BOOKING_DIES = Plan(0, "single", "postgres", "busy", ("handler_raises",), attempts=3)
 MAIL_HANGS = Plan(2, "single", "sqlite", "quiet", ("handler_hangs",))
 FAILOVER = Plan(0, "single", "postgres", "steady", ("failover",))
+HELD_RESTORE = Plan(0, "single", "sqlite", "steady", ("restores",), keep_rows=False, restores=1)
+PLAIN_RESTORE = replace(HELD_RESTORE, hold=False)
 
 
 def mutant(name):
@@ -59,6 +62,16 @@ FAULTS = {
         FAILOVER,
         changed("outbox.state.losses", "apply_losses", "command.state is CommandState.SUCCEEDED", "False"),
         r"rule 4: the effect of \S+ is lost, but is not listed",
+    ),
+    "a restore renames follow-ups": (
+        PLAIN_RESTORE,
+        changed("outbox.state.follow_up_ids", "new_follow_up_id", "state.level >= STABLE_IDS_LEVEL", "False"),
+        r"rule 1: (order \d+ was refunded, and is paid again|charged-\d+ took effect 2 times)",
+    ),
+    "the hold does not hold": (
+        HELD_RESTORE,
+        changed("storage.directory.formatting", "Identity.is_held.fget", "not self.released", "False"),
+        r"rule 1: \S+ took effect during the hold",
     ),
     "scheduled work raises an alarm": (
         CALM,
