@@ -234,6 +234,21 @@ class DiscardCommand(CommandRequest):
     """Discard a dead letter or a failed follow-up permanently."""
 
 
+class Dismissal(Struct):
+    """`dismissed` is false if the command had no such finding."""
+
+    id: str
+    dismissed: bool
+
+
+@change("command.dismiss", idempotent=True)
+class DismissContradiction(Timed[Dismissal]):
+    """End the finding that a command has taken effect although it had ended as dead, failed or cancelled."""
+
+    id: str
+    note: str = ""
+
+
 @change("command.resolve", idempotent=False)
 class ResolveCommand(CommandRequest, kw_only=True):
     """Record a command in doubt as `done` or `failed`. A note is required. `result` is JSON, as text or bytes."""
