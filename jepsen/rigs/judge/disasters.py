@@ -18,7 +18,7 @@ from .dangers import Backup, Dangers, unmet
 from .forms import Cluster
 from .incidents import burst
 from .processes import Stuck
-from .restoring import back_up, begin_incarnation, excuse_restore
+from .restoring import back_up, begin_incarnation, excuse_restore, stop_for_good
 from .rules import FINAL, Exemption, Violation
 from .site import Site
 
@@ -114,7 +114,7 @@ def _start_on_wrong_volumes(site: Site, nodes: list[str], hosts: list[str], *, o
 
     backup = move_on_from(site, copy)
     site.note(f"it hits {', '.join(nodes)}")
-    site.processes.stop(*hosts)
+    stop_for_good(site, *hosts)
     for node in nodes:
         shutil.rmtree(folder / f"{node}.right", ignore_errors=True)
         (folder / node).rename(folder / f"{node}.right")
@@ -193,7 +193,7 @@ def _running_copy(site: Site, *options: str) -> Iterator[list[str]]:
     site.processes.run(*on_copy, "wait", "--for=ready")
     burst(site)
     yield on_copy
-    site.processes.stop("drill")
+    stop_for_good(site, "drill")
     del site.processes.programs["drill"]
     shutil.rmtree(site.folder / "drill")
 

@@ -10,7 +10,7 @@ from functools import partial
 from .dangers import Backup
 from .forms import Cluster
 from .processes import Stuck
-from .rules import FINAL, Exemption, Violation, Work
+from .rules import FINAL, UNCOPIED_S, Exemption, Violation, Work
 from .site import LOOK_EVERY_S, Site
 
 
@@ -29,7 +29,7 @@ def begin_incarnation(site: Site, backup: Backup, *options: str, survivor: str =
     """
     form = site.form
     site.note(f"{'recovery' if survivor else 'restore'} after {len(site.customers.orders)} orders")
-    site.processes.stop(*form.node_hosts, kill=True)
+    stop_for_good(site, *form.node_hosts, kill=True)
     cancelled = excuse_restore(site, backup, held=site.holds)
     printed = _make_directories(site, survivor, *options, *["--hold"] * site.holds)
     site.processes.supervise(LOOK_EVERY_S)  # The workers finish their calls.
@@ -48,6 +48,14 @@ def begin_incarnation(site: Site, backup: Backup, *options: str, survivor: str =
         if "again under that id" in site.judge.check(strict=False):
             _resubmit_paid(site, _resubmit(site, lost, cancelled))
     return started_at
+
+
+def stop_for_good(site: Site, *hosts: str, kill: bool = False) -> None:
+    """Stop nodes whose log may never run again, and so cannot copy its last endings to the source."""
+    since = time.time() - UNCOPIED_S
+    site.processes.stop(*hosts, kill=kill)
+    if site.keeps_rows and not site.processes.product.renames_follow_ups:
+        site.judge.exempt(Exemption.ENDING_NOT_COPIED, (work for work, at in site.providers.applied[:] if at > since))
 
 
 def excuse_restore(site: Site, backup: Backup, *, held: bool) -> set[Work]:

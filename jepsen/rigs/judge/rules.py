@@ -15,6 +15,8 @@ STALL_AFTER_S = 10
 PATIENCE_S = STALL_AFTER_S + 15
 """How long work may stand still while the check passes."""
 CLOCK_ERROR_S = 0.25
+UNCOPIED_S = 0.5
+"""How long after an effect its ending may still be missing from a source with ``keep_rows``."""
 FAR_S = 86_400.0
 """An order that is due this much later can always be cancelled in time. No run waits for it."""
 LEDGERS = 3
@@ -53,6 +55,7 @@ class Exemption(Enum):
     OLD_PRIMARY_READ = "old primary read"
     LOST_WITH_DATABASE = "lost with the database"
     REPORTED_BY_DRILL = "reported by a drill"
+    ENDING_NOT_COPIED = "ending not copied"
     CLOCK_AHEAD = "clock ahead"
 
 
@@ -264,7 +267,8 @@ def wrong_doubts(evidence: Evidence, in_doubt: Iterable[Work] = ()) -> Iterator[
         for work, state in row.reports(ticket).items()
         if state == "in-doubt"
     )
-    for work in sorted(evidence.finished.intersection([*in_doubt, *reported])):
+    listed = (work for work in in_doubt if not evidence.excuses(work, Exemption.ENDING_NOT_COPIED))
+    for work in sorted(evidence.finished.intersection([*listed, *reported])):
         if not evidence.excuses(work, Exemption.REPORTED_BY_DRILL):
             yield f"{work} had finished before the restore, and is in doubt"
 

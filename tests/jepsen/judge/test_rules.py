@@ -84,6 +84,15 @@ def test_finished_work_must_not_be_listed_or_reported_as_in_doubt():
     assert list(wrong_doubts(evidence))
 
 
+def test_uncopied_ending_excuses_a_listed_doubt_but_not_its_report():
+    evidence = shop("mail-1")
+    evidence.finished = {work("mail-1")}
+    evidence.grant(Exemption.ENDING_NOT_COPIED, evidence.finished, now=100)
+    assert not list(wrong_doubts(evidence, evidence.finished))
+    evidence.rows[1] = Row(1, None, "in-doubt")
+    assert list(wrong_doubts(evidence))
+
+
 def test_settled_order_is_unfinished_until_it_is_shipped():
     assert work("ship-1") in shop("charge-1 charged-1").unfinished()
     assert work("ship-1") not in shop("charge-1 charged-1 ship-1").unfinished()
