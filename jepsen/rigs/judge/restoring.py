@@ -44,9 +44,7 @@ def begin_incarnation(site: Site, backup: Backup, *options: str, survivor: str =
     if site.holds:
         return _release(site, printed, started_at, lost, cancelled)
     if not site.keeps_rows:
-        site.processes.wait_until(site.judge.has_compared, "the comparison with the source")
-        if "again under that id" in site.judge.check(strict=False):
-            _resubmit_paid(site, _resubmit(site, lost, cancelled))
+        _resubmit_if_told(site, lost, cancelled)
     return started_at
 
 
@@ -113,6 +111,7 @@ def _release(site: Site, printed: str, started_at: float, lost: set[Work], cance
         if site.random.random() < 0.5:
             cancelled = cancelled - _cancel_by_command(site, cancelled)
         paid = _resubmit(site, lost, cancelled)
+        site.schedule_renewal()
         preview = site.operator.run(*dry_run, check=True).stdout
     site.judge.expect_hold(started_at)
     released_at = time.time()
@@ -141,8 +140,18 @@ def _cancel_by_command(site: Site, cancelled: set[Work]) -> set[Work]:
 # -- lost rows and cancellations ----------------------------------------------------------------------
 
 
-def _resubmit(site: Site, lost: set[Work], cancelled: set[Work]) -> set[Work]:
-    """Enqueue the lost work, the cancellations and the recurring job again.
+def _resubmit_if_told(site: Site, lost: set[Work], cancelled: set[Work]) -> None:
+    site.processes.wait_until(site.judge.has_compared, "the comparison with the source")
+    alarm = site.judge.check(strict=False)
+    if "again under that id" not in alarm:
+        return
+    _resubmit_paid(site, _resubmit(site, lost, cancelled, checks_first="except of work that has taken effect" in alarm))
+    if "recurring work" in alarm:
+        site.schedule_renewal()
+
+
+def _resubmit(site: Site, lost: set[Work], cancelled: set[Work], *, checks_first: bool = True) -> set[Work]:
+    """Enqueue the lost work and the cancellations again. With ``checks_first``, a paid charge is not cancelled.
 
     Returns the lost charges that were cancelled too late. Those are left out, because a cancellation that still waits
     in the table would get their rows refused.
@@ -157,13 +166,12 @@ def _resubmit(site: Site, lost: set[Work], cancelled: set[Work]) -> set[Work]:
         for work in sorted(lost | {work for work in cancelled if work.ticket in rows}):
             order = site.customers.orders[work.ticket]
             is_cancelled = work.effect == "charge" and order.cancel_requested
-            if is_cancelled and site.providers.has_applied(work):
+            if is_cancelled and checks_first and site.providers.has_applied(work):
                 paid |= {work} & lost
                 continue
             _submit(site, work, *[work.effect] * (work in lost), *["cancel"] * is_cancelled)
             if work.effect == "charge" and order.cancel_requested and not is_cancelled:
                 _submit(site, work, "cancel")  # The customer's own cancellation may have come before the row.
-    site.schedule_renewal()
     return paid
 
 
