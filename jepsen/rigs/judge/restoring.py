@@ -33,7 +33,7 @@ def begin_incarnation(site: Site, backup: Backup, *options: str, survivor: str =
     cancelled = excuse_restore(site, backup, held=site.holds)
     printed = _make_directories(site, survivor, *options, *["--hold"] * site.holds)
     site.processes.supervise(LOOK_EVERY_S)  # The workers finish their calls.
-    lost = [] if site.keeps_rows else _find_lost_work(site)
+    lost = set() if site.keeps_rows else _find_lost_work(site)
     started_at = time.time()
     if survivor and isinstance(form, Cluster):
         form.start(survivor)
