@@ -82,7 +82,9 @@ class LateRows:
     def error(self, row: Row) -> tuple[str, str]:
         """The code and the text of the error for a late row."""
         command = self._state.commands.get(row.operation_id)
-        is_unapplied = command is None or command.state is CommandState.CANCELLED
+        # A restored log may have lost the command, and this row may be the operator's resubmission of it.
+        is_first = self._token.incarnation == FIRST_INCARNATION
+        is_unapplied = is_first if command is None else command.state is CommandState.CANCELLED
         remedy = _REMEDY if is_unapplied else f"its first command may have taken effect, so check that, then {_REMEDY}"
         return OperationIdReused.code, f"operation id {row.operation_id!r} {AFTER_CANCELLATION}; {remedy}"
 

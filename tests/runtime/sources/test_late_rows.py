@@ -388,3 +388,17 @@ def test_operator_enqueues_lost_work_again_after_a_restore_and_then_repeats_its_
     cancel(sim, by)
     sim.call("cluster.accept")
     assert is_quiet(sim)
+
+
+def test_row_of_a_command_that_a_restore_has_lost_is_refused_with_a_warning():
+    with working_shop() as shop:
+        saved = shop.save_log()
+        shop.order("renew", "cards")
+        shop.work()
+        shop.put_log(saved)
+        shop.recover(2)
+        shop.database.cancel("renew", in_time=False)
+        shop.order("renew", "cards")
+        shop.work()
+        [(error,)] = shop.database.connection.execute("SELECT error FROM fencepost_outbox WHERE error > ''")
+        assert "may have taken effect, so check that" in error
