@@ -17,8 +17,8 @@ from ..capabilities import Success, capabilities
 from ..resource import AttemptOutcome, AttemptStatus, Found, Guarantee, Resource
 from ..state.codec import OMITTED_RESULT
 from ..state.command_state import CommandState
-from ..state.follow_up_ids import follow_up_id_of, is_stable_id, stable_id, times_entered
-from ..state.follow_ups import origin_of
+from ..state.follow_up_ids import is_stable_id, stable_id, times_entered
+from ..state.follow_ups import follow_ups_of, origin_of
 from ..state.record import AT_REST, CommandRecord, HistoryRow
 from ..state.revival import ID_REFUSED
 from ..state.uncertainty import UNRECORDED
@@ -74,9 +74,7 @@ class RepeatedReports:
         """The command and the ending that the follow-up reports, if they are remembered."""
         if not (origin := self._machine.commands.get(origin_of(follow_up) or "")):
             return None
-        rows = (each for each in origin.rows if each.state in AT_REST)
-        own = (each for each in rows if follow_up_id_of(self._machine, origin, each) == follow_up.operation_id)
-        return next(((origin, each) for each in own), None)
+        return next(((origin, row) for row, each in follow_ups_of(self._machine, origin) if each is follow_up), None)
 
     def why_not_sent(self, follow_up: CommandRecord, horizon_ns: int) -> str:
         """Why a follow-up at a ``keyed`` resource goes in doubt instead of being sent; empty if it does not.

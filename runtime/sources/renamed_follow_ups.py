@@ -20,6 +20,7 @@ from collections.abc import Callable, Collection, Mapping
 
 from msgspec.structs import replace
 
+from ...base.levels import STABLE_IDS_LEVEL
 from ...base.token import FIRST_INCARNATION, FencingToken
 from ...outbox.capabilities import Success, capabilities
 from ...outbox.dispatch.calls.batch import attempt_of, checked_answer, in_parts
@@ -42,6 +43,17 @@ HOLD_S = 2.0
 REPLACES = "not executed yet: before the restore it was "
 """Starts the error of a restored follow-up, and is followed by the ids of its predecessors."""
 PAGE = 256
+
+
+def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
+    """Whether a restore may give this log's new follow-ups other ids. ``level_index`` is the entry of its level.
+
+    A backup keeps its level. So that also holds for a retention period after the level was raised, while a backup from
+    before may still be restored. The first round can end at once, so the period has passed only after the second.
+    """
+    if machine.level < STABLE_IDS_LEVEL:
+        return True
+    return bool(machine.incarnations) and machine.incarnations[0][0] < level_index and machine.rounds.current < 2
 
 
 class WaitForEndings:

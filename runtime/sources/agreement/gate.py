@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection
 
 from ....base.errors import OperationIdReused
 from ....base.holds import began_with_hold
-from ....base.levels import RECEIPTS_LEVEL, STABLE_IDS_LEVEL
+from ....base.levels import RECEIPTS_LEVEL
 from ....base.token import FencingToken
 from ....base.units import SECOND
 from ....outbox.dispatch.sources import SourceGate
@@ -16,7 +16,7 @@ from ....outbox.state.follow_ups import awaited_ending
 from ....outbox.state.loss_table import EFFECT_LOST
 from ....outbox.state.record import CommandRecord
 from ....outbox.status import Cause
-from ..renamed_follow_ups import Predecessors, held_for_copy
+from ..renamed_follow_ups import Predecessors, held_for_copy, may_be_renamed
 from ..table import Row
 from .cluster_ids import is_disposable
 from .events import (
@@ -191,7 +191,8 @@ class AgreementGate(SourceGate):
 
     def unkept_from_ns(self) -> int:
         """After a restore, the endings are stored only when their follow-ups have been restored too."""
-        waits = self._keeping and not self.unread and self._machine.level < STABLE_IDS_LEVEL
+        level_index = self._loop.applier.cluster.state.level_index
+        waits = self._keeping and not self.unread and may_be_renamed(self._machine, level_index)
         return self._relays.unkept_from_ns() if waits else TIME_NS_MAX
 
     def look_up_at_claim(self, resource: Resource, token: FencingToken) -> Callable[[], Awaitable[list[Outcome]]]:

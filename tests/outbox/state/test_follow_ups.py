@@ -305,13 +305,14 @@ def test_identical_command_gets_another_stable_id_each_time_that_it_returns():
     assert [each.operation_id for _, each in follow_ups_of(script.machine, oldest)] == [first.operation_id]
 
 
-def test_rounds_last_a_retention_period_and_do_not_pile_up():
-    script = script_with(("failed",), level=8)
+@pytest.mark.parametrize(("level", "rounds"), [(7, 0), (8, 9)])
+def test_rounds_begin_at_level_8_last_a_retention_period_and_do_not_pile_up(level, rounds):
+    script = script_with(("failed",), level=level)
     script.write(codec.Retention(1000, 0))
     for number in range(100):
         script.time_ns += 100
         end(script, f"command-{number}")
-    assert (script.machine.rounds.current, len(script.machine.rounds.began_after) <= 2) == (9, True)
+    assert (script.machine.rounds.current, len(script.machine.rounds.began_after) <= 2) == (rounds, True)
 
 
 @pytest.mark.parametrize(("name", "is_same"), [("charge-1", False), ("018f0000-0000-7000-8000-000000000000", True)])

@@ -6,13 +6,17 @@ import json
 import pytest
 
 from fencepost import Wait
+from fencepost.base.token import FencingToken
 from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.table import SimTable
+from fencepost.outbox.dispatch.calls.batch import attempt_of
 from fencepost.outbox.dispatch.policy import DispatchPolicy
+from fencepost.outbox.resource import ID_TAKEN, Found
 from fencepost.outbox.state.codec import OMITTED_RESULT, Retention
 from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.on_end import OnEnd
+from fencepost.resources.common.ledger.query import answer
 from fencepost.resources.common.outcomes import Known
 
 from .recovering import sql
@@ -88,6 +92,23 @@ def test_ending_with_another_result_counts_as_delivered(shop, monkeypatch, is_re
     assert (json.loads(follow_up.payload)["result"], follow_up.state) == (5, "succeeded")
     assert follow_up.result == (OMITTED_RESULT if is_refused else b"3")
     assert (told(shop), shop.findings()) == ([("relay", "succeeded"), ("report", "succeeded")], [])
+
+
+def test_ledger_finds_a_follow_up_that_it_has_applied_with_another_result(shop):
+    submit(shop, "sent", "mail")
+    other = attempt_of(shop.follow_ups("sent")[0], 2)._replace(digest=b"of another result")
+    known, token = Known(b"of the first result", b"3"), FencingToken(2, 1)
+    assert answer(other, known, token) == (Found.APPLIED, b"3")
+    assert answer(other._replace(operation_id="sent"), known, token) is ID_TAKEN
+
+
+def test_another_command_under_a_lost_id_is_still_refused(shop):
+    saved = shop.save_log()
+    submit(shop, "booked", "db")
+    restore(shop, saved, "db")
+    submit(shop, "booked", "db", lane="another")
+    command = shop.node("n1").machine.commands["booked"]
+    assert (command.state, command.error.partition(":")[0]) == ("failed", "OPERATION_ID_REUSED")
 
 
 def test_follow_up_that_the_lost_log_had_not_delivered_runs(shop):
@@ -203,6 +224,18 @@ def test_follow_up_is_not_sent_again_once_its_key_may_have_expired(shop, outage_
         assert shop.follow_ups("paid")[0].state == "succeeded"
 
 
+def test_follow_up_of_a_slow_new_command_is_sent_whatever_the_horizon(shop):
+    cards = shop.resources["cards"]
+    cards.spec = cards.spec._replace(dispatch=DispatchPolicy(horizon_ns=5 * SECOND))
+    redefine(shop, db=OnEnd("cards", "credit"))
+    restore(shop, shop.save_log(), "db")
+    shop.call("resource.pause", name="db")
+    submit(shop, "paid", "db")
+    shop.work(6)
+    shop.call("resource.resume", name="db")
+    assert told(shop) == [("credit", "succeeded")]
+
+
 def test_each_failure_of_a_command_is_reported_once(shop):
     redefine(shop, mail=OnEnd("db", "credit"))
     saved, shop.refusing = shop.save_log(), {"sent"}
@@ -309,3 +342,28 @@ def test_upgrade_between_the_backup_and_the_restore_repeats_nothing(shop, upgrad
     shop.database.failing = 0
     shop.work(10)
     assert (len(told(shop)), shop.states("relay"), shop.findings()) == (2, ["succeeded"], [])
+
+
+@pytest.mark.parametrize("shop", [{"level": 7, **KEEPING}], indirect=True)
+def test_backup_from_before_the_upgrade_repeats_no_follow_up_whose_ending_was_not_kept(shop, monkeypatch):
+    saved = shop.save_log()
+    shop.call("cluster.upgrade")
+    with monkeypatch.context() as patch:
+        patch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
+        shop.order("paid", "cards")
+        shop.work(0.5)
+    shop.restore(saved)
+    shop.work()
+    assert told(shop) == [("relay", "succeeded"), ("report", "succeeded")]
+
+
+@pytest.mark.parametrize("shop", [{"level": 7, **KEEPING, **SHORT}], indirect=True)
+def test_follow_ups_stop_waiting_a_retention_period_after_the_upgrade(shop, monkeypatch):
+    shop.call("cluster.upgrade")
+    for name in ("a", "b", "c"):
+        shop.order(name)
+        shop.work(6)
+    monkeypatch.setattr(SimTable, "keep_endings", lambda *_: asyncio.Event().wait())
+    shop.order("paid", "cards")
+    shop.work(0.5)
+    assert len(told(shop)) == 2
