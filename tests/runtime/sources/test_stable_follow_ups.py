@@ -229,10 +229,11 @@ def test_follow_up_of_a_slow_new_command_is_sent_whatever_the_horizon(shop):
     cards.spec = cards.spec._replace(dispatch=DispatchPolicy(horizon_ns=5 * SECOND))
     redefine(shop, db=OnEnd("cards", "credit"))
     restore(shop, shop.save_log(), "db")
-    shop.call("resource.pause", name="db")
+    shop.resources["db"].hang()
     submit(shop, "paid", "db")
     shop.work(6)
-    shop.call("resource.resume", name="db")
+    shop.resources["db"].go_on()
+    shop.work()
     assert told(shop) == [("credit", "succeeded")]
 
 
