@@ -90,7 +90,7 @@ def decide(tally: Tally) -> Decision:
         if index not in each.marks and each.failure.abandons and each.failure.error
     }
     if failed and is_majority(tally.configuration, failed):
-        return _abandoned(failed.values())
+        return _once_compared(tally, index, failed, voted, _abandoned(failed.values()))
     camps = _camps(tally, index, {node: each for node, each in voted.items() if index in each.marks})
     for camp in camps:
         if is_majority(tally.configuration, counted := _known(tally, index, camp) or camp):
@@ -98,10 +98,26 @@ def decide(tally: Tally) -> Decision:
             # Callers get the leader's results, so its vote is worth waiting for.
             if tally.leader not in voted and tally.leader in tally.awaited and tally.leader not in tally.slow:
                 return Wait(index, [tally.leader], settle)
-            return settle
+            return _once_compared(tally, index, counted, voted, settle)
     if len(camps) + bool(failed) > 1:
         return _on_tie(tally, index, camps, failed, voted)
     return _by_minority(tally, index, camps[0] if camps else {}, failed, voted)
+
+
+def _once_compared(tally: Tally, index: int, majority: Camp, voted: Camp, verdict: Settle | Abandoned) -> Decision:
+    """A majority outvotes the leader only after its voters have applied all the entries that are decided.
+
+    Until then they may have lost an earlier tie without knowing it, so that their votes rest on a wrong state. If such
+    votes won, both sides would give way, and no state would be left to copy.
+    """
+    behind = [node for node, each in majority.items() if each.applied < tally.decided]
+    if (
+        tally.leader in majority
+        or tally.leader not in voted
+        or is_majority(tally.configuration, {*majority} - {*behind})
+    ):
+        return verdict
+    return Wait(index, behind, verdict)
 
 
 def _by_majority(tally: Tally, index: int, camp: Camp) -> Settle:

@@ -18,7 +18,11 @@ def test_seed_repeats_its_run(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [900547, 900596], ids=["edited leader that is cut off", "two ties in a row"])
+@pytest.mark.parametrize(
+    "seed",
+    [900547, 900596, 910074],
+    ids=["edited leader that is cut off", "two ties in a row", "losers of a tie outvote its winner"],
+)
 def test_seed_that_has_found_a_fault_passes(seed):
     assert problem_in(seed, History()) == ""
 
