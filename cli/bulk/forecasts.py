@@ -19,11 +19,11 @@ from .replays import Replacement
 from .report import Report
 from .rows import Refusal, Row
 from .scratch import scratch_database
+from .summary import UNSURE_STATES
 from .target import Target
 
 _BYTES_MAX = 2 << 20
-_WITHOUT_EFFECT = {CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED}
-_MAY_HAVE_EFFECT = {*CommandState, "accepted", "replaced"} - _WITHOUT_EFFECT
+_SUBMITTED = {*CommandState, "accepted", "replaced"}
 
 
 class Forecaster:
@@ -90,10 +90,11 @@ class Forecaster:
             if first[0] != own_digest:
                 return _refusal(row, OperationIdReused("an earlier line has the same id and another command"))
             forecast = Forecast(first[1], state=forecast.state, error=forecast.error, replaces=first[2])
-        elif self.knows_ids and not (forecast.code or forecast.state or forecast.replaces) and _has_run(row):
+        elif self.knows_ids and not (forecast.code or forecast.state or forecast.replaces) and _has_lost_its_id(row):
             error = CommandInvalid(
-                f"the row's {STATE_COLUMN} says that it was submitted, but the cluster does not know this id; "
-                "check that a spreadsheet has not changed the id and that the options are the same, or remove the row"
+                "an earlier run may have submitted this row, but the cluster does not know this id; check that a "
+                "spreadsheet has not changed the id and that the options are the same; "
+                f"if the row is meant as a new command, empty its {STATE_COLUMN}"
             )
             return Refusal(row.line, own_id, error, stops_run=True)
         elif forecast.code:
@@ -173,9 +174,16 @@ class Rehearsal(Forecaster):
         return misfits
 
 
-def _has_run(row: Row) -> bool:
-    """Whether the row is from a results file which says that its command has taken effect, or still can."""
-    return isinstance(row.cells, EarlierResult) and row.cells.state in _MAY_HAVE_EFFECT
+def _has_lost_its_id(row: Row) -> bool:
+    """Whether a row with an id that the cluster does not know is from a results file, and may have had another id.
+
+    A failed command counts too. Its row would otherwise run now, and again as a replacement once the id is corrected.
+    """
+    if not isinstance(earlier := row.cells, EarlierResult):
+        return False
+    own = row.command.operation_id
+    is_changed = earlier.operation_id.strip() not in ("", own.strip(), f"'{own}".strip())
+    return earlier.state in _SUBMITTED or (earlier.state in UNSURE_STATES and is_changed)
 
 
 def _reason(error: FencepostError) -> str:

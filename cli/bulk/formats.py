@@ -13,7 +13,7 @@ from typing import IO, Self
 from ...base.errors import CommandInvalid
 from ...base.values import dumps, shown
 from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, text_chunks
-from .layout import STATE_COLUMN, EarlierResult, Layout, Table
+from .layout import ID_COLUMN, STATE_COLUMN, EarlierResult, Layout, Table
 from .sums import Cells, CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
@@ -250,6 +250,7 @@ def _csv_rows(
                 if is_results_file and STATE_COLUMN in names:
                     row = EarlierResult(row)
                     row.state = cells[names.index(STATE_COLUMN)].strip()
+                    row.operation_id = cells[names.index(ID_COLUMN)] if ID_COLUMN in names else ""
                 yield number, row
     except csv.Error as error:
         layout.unparsed = chain(written, lines)

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from ...base.values import text_encoding
 
-STATE_COLUMN = "fencepost_state"
-RESULT_COLUMNS = ("fencepost_id", STATE_COLUMN, "fencepost_result", "fencepost_error")
+ID_COLUMN, STATE_COLUMN = "fencepost_id", "fencepost_state"
+RESULT_COLUMNS = (ID_COLUMN, STATE_COLUMN, "fencepost_result", "fencepost_error")
 """The columns that a results file adds. They are left out when such a file is submitted."""
 
 _MARKS = {
@@ -25,7 +25,8 @@ _MARKS = {
 class EarlierResult(dict[str, str]):
     """The cells of a row from a results file, without the ones that were added."""
 
-    state = ""
+    operation_id = state = ""
+    """What the added cells say of the earlier run."""
 
 
 class Table(NamedTuple):

@@ -15,6 +15,7 @@ from .rows import Refusal, Row
 from .summary import Summary
 
 _ROUNDED = re.compile(r"\d(?:[.,]\d+)?[Ee]\+\d+")
+_THOUSANDS = re.compile(r"\s*-?[1-9]\d{0,2}\.\d{3}\s*")
 _DATE = re.compile(r"\s*(0?[1-9]|1[0-2])([/.-]) ?(0?[1-9]|1[0-2])\2 ?(?:19|20)?\d\d(?:\s*|[ T,]+\d\d?[:.]\d\d.*)")
 """A date that begins with two numbers of which either could be the month."""
 
@@ -23,7 +24,7 @@ async def with_warnings(
     rows: AsyncIterator[Row | Refusal], check: FieldCheck, warn: Callable[[str], None], summary: Summary, layout: Layout
 ) -> AsyncIterator[Row | Refusal]:
     """Pass the rows on. The CSV columns that have odd numbers or dates are noted in ``summary``."""
-    empty, oddities = True, _Oddities(check.fields, warn, summary)
+    empty, oddities = True, _Oddities(check.fields, warn, summary, layout)
     async for row in rows:
         empty = False
         if isinstance(row, Row):
@@ -39,8 +40,8 @@ async def with_warnings(
 class _Oddities:
     """Reports each kind of oddity once for each field, at the first line that has it."""
 
-    def __init__(self, fields: Fields, warn: Callable[[str], None], summary: Summary) -> None:
-        self._fields, self._warn, self._summary = fields, warn, summary
+    def __init__(self, fields: Fields, warn: Callable[[str], None], summary: Summary, layout: Layout) -> None:
+        self._fields, self._warn, self._summary, self._layout = fields, warn, summary, layout
         self._names = (fields.column(fields.operation_id), fields.column(fields.lane))
         self._payload = fields.column(fields.payload)
         self._told: set[tuple[str, str]] = set()
@@ -68,7 +69,7 @@ class _Oddities:
         is_data = column == self._payload if self._payload else not is_name
         if (is_data or is_name) and is_error_value(cell):
             kind, advice = "a spreadsheet's error", "correct the cell, and export the file again"
-        elif is_data and ("a formatted number", column) not in self._told and is_formatted_number(cell):
+        elif is_data and ("a formatted number", column) not in self._told and self._is_formatted(cell):
             kind, advice = "a formatted number", "if the effect needs a number, write it like 1234.50"
         elif is_data and (date := _DATE.fullmatch(cell)) and int(date[1]) != int(date[3]):
             kind, noted = "a date whose day and month can be swapped", self._summary.ambiguous_dates
@@ -79,6 +80,11 @@ class _Oddities:
             noted.append(column)
         text = f"{shown(column)} is {shown(cell)}, which looks like {kind} and is sent as that text; {advice}"
         self._tell(row, kind, column, text)
+
+    def _is_formatted(self, cell: str) -> bool:
+        """Spreadsheets separate cells with semicolons in the countries where 1.250 means 1250."""
+        table = self._layout.table
+        return is_formatted_number(cell) or bool(table and table.delimiter == ";" and _THOUSANDS.fullmatch(cell))
 
     def _tell(self, row: Row, kind: str, field: str, text: str) -> None:
         if (kind, field) not in self._told:

@@ -24,7 +24,7 @@ from ..app import UsageProblem
 from .formats import CsvRecord, Record
 from .layout import RESULT_COLUMNS, Layout, Table
 from .scratch import scratch_database
-from .summary import Ending, Fate, Status
+from .summary import UNSURE_STATES, Ending, Fate, Status
 
 CELL_CHARACTERS_MAX = 30_000
 """A longer result or error is cut. Excel has a limit of 32,767, and would put the rest into rows of its own."""
@@ -36,6 +36,7 @@ _MISSHAPEN = "the row had too few fields"
 _STORED_AT_ONCE = 1 << 18
 _SIGNS = "-=+@\uff0d\uff1d\uff0b\uff20"
 _is_plain = re.compile(r"\w[\w .:/~-]{0,999}|-\d{1,99}(?:\.\d{1,99})?", re.ASCII).fullmatch
+_CHANGING_NUMBER = re.compile(r"0\d+|\d{12,}|\d+[.,]\d*0|\d+[Ee]\d+")
 _FORMULA = re.compile(rf"""[\s"']*[{_SIGNS}]""")
 _INNER_FORMULA = re.compile(rf'[,;|](?="*[{_SIGNS}])')
 _CONTROL = re.compile(r"[\x00-\x1f\x7f\x85\u2028\u2029\ud800-\udfff]")
@@ -101,6 +102,9 @@ class Results:
             return  # A line above the header stays where it is.
         else:
             self._shape = self._shape or _CsvShape(table, self._layout.encoding)
+            # If a spreadsheet changed this copy of the id too, the next run could not notice the change.
+            if status.state in UNSURE_STATES and _CHANGING_NUMBER.fullmatch(operation_id):
+                operation_id = f"'{operation_id}"
             # Empty rows are kept, so that each row has the same number in both files.
             text = self._shape.ending * self._layout.gaps.pop(line, 0) + self._shape.line(row, operation_id, *status)
         self._formatted.append((line, data := self._encoded(text)))

@@ -43,6 +43,10 @@ class Fate(StrEnum):
         return cls.REFUSED if isinstance(error, REFUSALS) else cls.NOT_SUBMITTED
 
 
+UNSURE_STATES = (Fate.UNKNOWN.words, Fate.NOT_SUBMITTED.words)
+"""With these states in a results file, the cluster may or may not have the row's command."""
+
+
 class Status(NamedTuple):
     """A command's state, with its result as JSON text and its error."""
 

@@ -130,6 +130,37 @@ def test_a_results_file_whose_ids_have_changed_pays_nothing_again(payouts, wait)
     assert paid(payouts) == [("007", 1)]
 
 
+def test_a_failed_row_whose_id_has_changed_runs_only_once_its_state_is_emptied(payouts):
+    results = payouts.folder / "results.csv"
+    bulk(payouts, file_of(payouts, "a,x,-2"), "--results", str(results), "--id-prefix", "jan-")
+    results.write_text(results.read_text().replace("-2", "2"))
+    code, body = bulk(payouts, f"@{results}", *REPLACE)
+    assert (code, body["stopped"], paid(payouts)) == (2, "at line 2: COMMAND_INVALID", [])
+    results.write_text(results.read_text().replace(",failed,", ",,"))
+    assert (bulk(payouts, f"@{results}")[0], paid(payouts)) == (0, [("a", 2)])
+
+
+@pytest.mark.parametrize("slip", ["prefix", "zeros"])
+def test_a_row_with_an_unknown_outcome_is_not_paid_again_under_a_changed_id(payouts, slip):
+    results, edited = payouts.folder / "results.csv", payouts.folder / "edited.csv"
+    prefix, cluster = ("--id-prefix", "jan-") * (slip == "prefix"), ("--endpoints", payouts.endpoints)
+    assert run("resource", "pause", "ledger", *cluster).exit_code == 0
+    bulk(payouts, file_of(payouts, "007,x,1"), "--results", str(results), "--timeout", "300ms", *prefix)
+    assert run("resource", "resume", "ledger", *cluster).exit_code == 0
+    header, row = results.read_text().splitlines()
+    assert row.split(",")[4] == "unknown"
+    as_saved = [cell.lstrip("0") if cell.isdigit() and slip == "zeros" else cell for cell in row.split(",")]
+    write(edited, [header, ",".join(as_saved)])
+    assert bulk(payouts, f"@{edited}")[1]["stopped"] == "at line 2: COMMAND_INVALID"
+    assert (bulk(payouts, f"@{results}", *prefix)[0], len(paid(payouts))) == (0, 1)
+
+
+def test_an_unsent_row_of_a_results_file_runs_under_its_own_id(payouts):
+    header = "id,payee,cents,fencepost_id,fencepost_state,fencepost_result,fencepost_error"
+    source = write(payouts.folder / "in.csv", [header, "007,x,1,'007,unknown,,", "8,x,2,,not submitted,,"])
+    assert (bulk(payouts, source)[0], sorted(paid(payouts))) == (0, [("007", 1), ("8", 2)])
+
+
 def test_the_first_file_shows_which_of_its_rows_were_replaced(payouts):
     for row in ("a,x,-1", "a,x,1"):
         bulk(payouts, file_of(payouts, row), *REPLACE)

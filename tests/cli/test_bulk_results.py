@@ -332,3 +332,10 @@ def test_a_date_that_can_be_read_in_two_ways_gets_a_warning(payouts, tmp_path, c
     result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, "--dry-run")
     assert result.exit_code == 0
     assert ('line 2: "Due" is' in result.stderr, "can be swapped: 'Due'" in result.stdout) == (is_ambiguous,) * 2
+
+
+@pytest.mark.parametrize(("line", "warns"), [("a;b;1.250", True), ("a;b;1.25", False), ("a,b,1.250", False)])
+def test_a_point_before_three_digits_may_mean_thousands_in_a_file_with_semicolons(payouts, tmp_path, line, warns):
+    source = write(tmp_path / "in.csv", [line[1].join(["id", "payee", "cents"]), line])
+    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", payouts.endpoints, "--dry-run")
+    assert ("looks like a formatted number" in result.stderr) == warns
