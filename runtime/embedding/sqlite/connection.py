@@ -173,7 +173,9 @@ class Connection(sqlite3.Connection):
         self._own_cursor.close()  # SQLite keeps the files open and locked for as long as any statement exists.
         super().close()
 
-    def cursor(self) -> Cursor:  # type: ignore[override]  # Another class of cursor would not be guarded.
+    def cursor(self, factory: object = None) -> Cursor:  # type: ignore[override]
+        if factory is not None:
+            raise TypeError("db.cursor takes no factory, because fencepost must see each statement; wrap its cursor")
         cursor = _new_cursor(self, Cursor)
         cursor.sql = ""
         return cursor

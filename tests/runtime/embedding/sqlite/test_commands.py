@@ -279,3 +279,8 @@ def test_a_rejected_proposal_is_freed_without_the_garbage_collector(machine, sql
 def test_deferred_key_is_still_rejected_under_earlier_rules(machine, rules):
     with pytest.raises(ProposalRejected, match=r"INITIALLY DEFERRED is not allowed .* whole batch"):
         machine.apply(under(rules), "CREATE TABLE x (k REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+
+
+def test_a_cursor_factory_fails_with_its_reason(machine):
+    with pytest.raises(TypeError, match="wrap its cursor"):
+        machine.apply(CONTEXT, lambda db: db.cursor(sqlite3.Cursor))
