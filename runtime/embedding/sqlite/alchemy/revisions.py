@@ -6,7 +6,9 @@ import os
 import re
 import threading
 from functools import partial
+from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 import sqlalchemy
 from alembic.config import Config
@@ -28,6 +30,7 @@ from .driver import Driver
 _URL = "sqlite+fencepost_revision://"
 _LOCKS: dict[str, threading.Lock] = {}
 """``alembic.op`` is global, and a process can run several nodes. The lock is made late, after any patch of gevent."""
+_LOADED = WeakValueDictionary[object, ScriptDirectory]()
 _BEGINS = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 
 
@@ -44,7 +47,7 @@ class Upgrade:
         self._revision, self._options = revision, options
         self._config = scripts if isinstance(scripts, Config) else _config_of(scripts)
         try:
-            self._scripts = ScriptDirectory.from_config(self._config)
+            self._scripts = _shared(ScriptDirectory.from_config(self._config))
             found = {each.revision: each for each in self._scripts.walk_revisions()}.get(revision)
         except CommandError as error:
             remedy = "pass the folder that has env.py"
@@ -76,6 +79,13 @@ class Upgrade:
     def _steps(self, heads: tuple[str, ...], migration: MigrationContext) -> list[RevisionStep]:
         missing = list(self._scripts.iterate_revisions(self._revision, heads, implicit_base=True))
         return [MigrationStep.upgrade_from_script(self._scripts.revision_map, each) for each in reversed(missing)]
+
+
+def _shared(scripts: ScriptDirectory) -> ScriptDirectory:
+    """Reuse an earlier object for the same files. Otherwise each migration would import every revision again."""
+    folders = (os.path.abspath(scripts.dir), *map(os.fspath, scripts.version_locations or ()))
+    files = frozenset((str(each), each.stat().st_mtime_ns) for at in folders for each in Path(at).rglob("[!.]*.py"))
+    return _LOADED.setdefault((folders, files), scripts)
 
 
 def _fingerprint_of(revision: str) -> bytes:

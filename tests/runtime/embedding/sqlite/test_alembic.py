@@ -223,6 +223,14 @@ def test_only_a_whole_id_is_accepted(write, revision):
         alembic_upgrade(write(ADD_AGE), revision)
 
 
+def test_migrations_of_one_folder_import_each_revision_once(write, tmp_path):
+    folder, imports = write(ADD_AGE), tmp_path / "imports"
+    with (folder / "versions" / "first.py").open("a") as file:
+        file.write(f"with open({str(imports)!r}, 'a') as file:\n    file.write('x')\n")
+    migrations = [alembic_upgrade(folder, "first"), alembic_upgrade(folder, "second")]
+    assert (len(migrations), imports.read_text()) == (2, "x")
+
+
 def test_missing_folder_is_named(tmp_path):
     with pytest.raises(ConfigurationError, match="nowhere"):
         alembic_upgrade(tmp_path / "nowhere", "first")
