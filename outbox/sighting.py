@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+READS = " reads: "
+"""Precedes PostgreSQL's count of reads in ``progress``. A new field would break the protocol of workers."""
+
 
 class Sighting(NamedTuple):
     database: str = ""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any
 
-from ...outbox.sighting import Sighting
+from ...outbox.sighting import READS, Sighting
 from .connection import DRILL_APPLICATION, PostgresConnection
 from .server import SERVER
 
@@ -31,11 +31,10 @@ def sighting_steps(*, watch: bool) -> Generator[tuple[str, Sequence[Any]], list[
     if not watch:
         return Sighting(database)
     users = [f"PostgreSQL's session {pid}, {application!r}" for pid, application in (yield _USERS, ())]
-    progress = yield _SCANS, ()
+    [(scans,)] = yield _SCANS, ()
     [(may_read,)] = yield _MAY_READ_LEDGER, ()
-    if may_read:
-        progress += yield _LEDGER, ()
-    return Sighting(database, user=next(iter(users), ""), progress=repr(progress))
+    ledger = (yield _LEDGER, ()) if may_read else []
+    return Sighting(database, user=next(iter(users), ""), progress=f"{ledger!r}{READS}{scans}")
 
 
 async def sight(connection: PostgresConnection, *, watch: bool) -> Sighting:

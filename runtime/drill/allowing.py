@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from ...api.drill import Allowed, AllowUse, Permitted
 from ...api.method import serves
-from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, ResourceUnavailable, WrongState
+from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...base.levels import STAMPS_LEVEL
 from ...base.logs import get_logger
 from ...base.replies import Reply
 from ...outbox.capabilities import capabilities
 from ...outbox.dispatch.calls.batch import text_of
-from ...outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from ...outbox.dispatch.coordinator import EffectsCoordinator
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.resource import Resource
@@ -25,12 +23,10 @@ from ..sources.agreement.events import Store, server_key
 from ..sources.coordinator import Source, SourceCoordinator
 from ..sources.settings import as_source
 from .permits import Drill, Part, place_of
+from .watching import watch
 
 _LOG = get_logger("fencepost")
 
-WATCH_S = 3.0
-"""How long a database is watched. PostgreSQL updates its statistics every second, and an election may intervene."""
-PAUSE_S = 0.25
 _SERVERS = "drill servers"
 """The key under which the servers of the backup are kept, because the drill's own claims overwrite their records."""
 
@@ -151,25 +147,9 @@ async def _watch_source(part: Part, source: Source) -> Sighting:
     table = source.connect()
     try:
         with as_source(part.name):
-            return await watch(part, partial(table.sight, watch=True))
+            return await watch(part, partial(table.sight, watch=True), table.poll_s)
     finally:
         await table.close()
-
-
-async def watch(part: Part, sight: Callable[[], Awaitable[Sighting]]) -> Sighting:
-    """Look again and again, until a user shows or the time is up."""
-    time = asyncio.get_running_loop().time
-    async with bounded(WATCH_S + ANSWER_TIMEOUT_S, str(part)):
-        first = last = await sight()
-        until = time() + WATCH_S
-        while last.database and not last.user and time() < until:
-            await asyncio.sleep(PAUSE_S)
-            last = await sight()
-            if last.database != first.database:
-                raise ResourceUnavailable("it leads to several databases", next_step="give it the address of one")
-            if last.progress != first.progress and not last.user:
-                return last._replace(user="its source was read, or its ledger advanced, while it was watched")
-    return last
 
 
 def _unfinished() -> OutcomeUnknown:

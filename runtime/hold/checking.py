@@ -6,28 +6,21 @@ sessions of the old cluster may linger there. So only work on this very source c
 
 from __future__ import annotations
 
-import asyncio
-from functools import partial
 from typing import NamedTuple
 
 from ...api.hold import SourceCheck
 from ...base.errors import ConfigurationError
 from ...outbox.dispatch.calls.batch import text_of
-from ...outbox.dispatch.calls.timeouts import ANSWER_TIMEOUT_S, bounded
-from ...outbox.sighting import Sighting
-from ..drill.allowing import PAUSE_S, WATCH_S, watch
+from ...outbox.dispatch.calls.timeouts import bounded
+from ...outbox.sighting import READS, Sighting
 from ..drill.permits import Part
+from ..drill.watching import longest_watch_s, watch
 from ..sources.agreement.comparison import rows_taken_since
 from ..sources.agreement.messages import Messages
 from ..sources.coordinator import Source
 from ..sources.ownership import check_claim
 from ..sources.settings import as_source
 from ..sources.table import SourceState, Table
-
-APART_S = 0.75
-"""Two rises of the count of reads that are closer together may come from the same moment."""
-POLL_MAX_S = 20.0
-"""A longer ``poll`` does not make the watch longer."""
 
 
 class Checked(NamedTuple):
@@ -39,11 +32,10 @@ class Checked(NamedTuple):
 
 async def check_source(name: str, source: Source, messages: Messages) -> Checked:
     check, table = SourceCheck(name, bool(source.keep_ns)), source.connect()
-    watch_s = WATCH_S + min(table.poll_s, POLL_MAX_S)
     try:
         with as_source(name):
-            async with bounded(2 * watch_s + ANSWER_TIMEOUT_S, f"source {name!r}"):
-                seen = await _watch(name, table, watch_s)
+            async with bounded(longest_watch_s(table.poll_s), f"source {name!r}"):
+                seen = await _watch(name, table)
                 state = await table.look()  # This comes last, because it counts as a read.
     except Exception as error:  # Whatever the cause, the operator needs the way out.
         remedy = getattr(error, "next_step", "") or "check its settings"
@@ -63,29 +55,15 @@ async def check_source(name: str, source: Source, messages: Messages) -> Checked
     return Checked(check)
 
 
-async def _watch(name: str, table: Table, seconds: float) -> Sighting:
+async def _watch(name: str, table: Table) -> Sighting:
     """The result has a ``user`` only if that is at work, or may be."""
     seen = await table.sight(watch=False)  # This also keeps a drill from taking this connection for a living cluster's.
-    if (reads := await table.reads()) is None:
-        return await watch(Part("source", name), partial(table.sight, watch=True))
-    is_read = await _goes_on_reading(table, reads, seconds)
-    return seen._replace(user="its table was read again and again while it was watched" if is_read else "")
 
+    async def sight() -> Sighting:
+        reads = await table.reads()
+        return await table.sight(watch=True) if reads is None else seen._replace(progress=f"{READS}{reads}")
 
-async def _goes_on_reading(table: Table, reads: int | None, seconds: float) -> bool:
-    """PostgreSQL counts a read up to ten seconds late. So a single rise of the count may come from a cluster that has
-    stopped since, or from an earlier check.
-    """
-    time = asyncio.get_running_loop().time
-    until, risen_at = time() + seconds, 0.0
-    while time() < until:
-        await asyncio.sleep(PAUSE_S)
-        before, reads = reads, await table.reads()
-        if reads != before and not risen_at:
-            risen_at, until = time(), time() + seconds
-        elif reads != before and time() >= risen_at + APART_S:
-            return True
-    return False
+    return await watch(Part("source", name), sight, table.poll_s)
 
 
 def _is_claim_in_the_way(check: SourceCheck, state: SourceState, messages: Messages) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.base.drills import is_drill
 from fencepost.raft.core.configuration import Configuration
-from fencepost.runtime.drill import allowing
+from fencepost.runtime.drill import watching
 from fencepost.storage.backup.restore import drill_configuration
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.disk import RealDisk
@@ -24,7 +24,7 @@ LIVING = Configuration(("n1", "n2"), addresses=(("n1", "a:1"), ("n2", "b:1")))
 
 @pytest.fixture(autouse=True)
 def no_watch(monkeypatch):
-    monkeypatch.setattr(allowing, "WATCH_S", 0)
+    monkeypatch.setattr(watching, "WATCH_S", 0)
 
 
 def cli(cluster, *words):

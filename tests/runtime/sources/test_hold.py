@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 
 from fencepost import Command, Wait
-from fencepost.runtime.drill import allowing
-from fencepost.runtime.hold import checking
+from fencepost.runtime.drill import watching
 from fencepost.runtime.sources.agreement import gate
 from fencepost.runtime.sources.relay import Relay
 
@@ -27,8 +26,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def short_watch(monkeypatch):
-    monkeypatch.setattr(allowing, "WATCH_S", 0)
-    monkeypatch.setattr(checking, "WATCH_S", 0)
+    monkeypatch.setattr(watching, "WATCH_S", 0)
 
 
 async def hold(shop, backup=None):
@@ -205,7 +203,7 @@ async def test_naked_command_goes_in_doubt_only_at_the_release_even_if_it_came_d
 
 
 async def test_release_is_refused_while_the_old_cluster_works_but_not_for_other_users(shop, monkeypatch):
-    monkeypatch.setattr(checking, "WATCH_S", 3 if shop.url else 0)
+    monkeypatch.setattr(watching, "WATCH_S", 3 if shop.url else 0)
     (shop.folder / "copy").mkdir()
     copy = Shop(shop.folder / "copy", shop.url)
     await hold_beside(shop, copy)
@@ -231,7 +229,7 @@ async def hold_beside(shop, copy):
 
 @only_postgres
 async def test_another_source_in_the_database_is_no_obstacle(shop, monkeypatch):
-    monkeypatch.setattr(checking, "WATCH_S", 3)
+    monkeypatch.setattr(watching, "WATCH_S", 3)
     (shop.folder / "other").mkdir()
     shop.execute("CREATE SCHEMA other")
     other = Shop(shop.folder / "other", f"{shop.url}?options=-csearch_path%3Dother")
