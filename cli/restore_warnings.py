@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ..base.levels import SCOPES_LEVEL, STABLE_IDS_LEVEL, UNCERTAIN_LEVEL, VERDICTS_LEVEL
+from ..base.levels import REPLACEMENT_LEVEL, SCOPES_LEVEL, STABLE_IDS_LEVEL, UNCERTAIN_LEVEL, VERDICTS_LEVEL
 from ..outbox.state.command_state import CommandState
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import MACHINE, is_timer
@@ -63,6 +63,11 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):
         lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
+    if machine.level >= REPLACEMENT_LEVEL:
+        lines.append(
+            "a row that was replaced since (submit --replace) can run again under its first id, unless its resource is "
+            "fenced in SQLite or PostgreSQL; use --hold, cancel such commands, and take their rows out of your files"
+        )
     if machine.level >= SCOPES_LEVEL:
         lines.append(
             "leases granted since are unknown: a holder stops once it reaches the new cluster; "

@@ -307,7 +307,7 @@ class Dispatcher:
             self._executed(batch, doubts, None)
             return
         authority, resource, traced = self._authority, self._resource, has_opentelemetry()
-        later_endings = self._reports.later_endings(batch.commands)
+        successors = self._reports.successors(batch.commands)
 
         async def execute() -> list[AttemptOutcome]:
             # Another handler may have delayed this call, so check again that this node leads. Only the revocation flag
@@ -315,7 +315,7 @@ class Dispatcher:
             if authority.revoked:
                 return [_SKIPPED] * len(batch.attempts)
             try:
-                if later_endings and (dropped := await self._reports.overtaken(later_endings)):
+                if successors and (dropped := await self._reports.overtaken(successors)):
                     return [dropped.get(each.operation_id, _SKIPPED) for each in batch.attempts]
                 if traced:
                     return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)

@@ -1,4 +1,4 @@
-"""Decides what becomes of a follow-up whose resource may have heard of its command before a restore.
+"""Decides what becomes of a follow-up or a command whose resource may have had its successor before a restore.
 
 A follow-up with a stable id can meet two things at its resource that a restored log knows nothing of:
 
@@ -6,22 +6,29 @@ A follow-up with a stable id can meet two things at its resource that a restored
   differs this time, a ledger may refuse the id, which also means that the ending is delivered.
 - A later ending. The follow-up is then dropped. It would overwrite that ending for good, because the resource would
   take the later ending for a repeat when this log reaches it.
+
+A client's command may have been replaced in the lost time, and its replacement executed under another id. If a ledger
+has that id, the command fails as a replaced one, and is not executed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ...base.levels import REPLACEMENT_LEVEL
 from ...base.token import FIRST_INCARNATION, FencingToken
 from ..capabilities import Success, capabilities
-from ..resource import AttemptOutcome, AttemptStatus, Found, Guarantee, Resource
+from ..resource import AttemptOutcome, AttemptStatus, FinalRejection, Found, Guarantee, Resource
 from ..state.codec import OMITTED_RESULT
 from ..state.command_state import CommandState
 from ..state.follow_up_ids import is_stable_id, stable_id, times_entered
 from ..state.follow_ups import follow_ups_of, origin_of
+from ..state.on_end import is_follow_up_id
+from ..state.operation_id import believed_time_ns
 from ..state.record import AT_REST, CommandRecord, HistoryRow
-from ..state.revival import ID_REFUSED
-from ..state.uncertainty import UNRECORDED
+from ..state.replacement import replacement_ids
+from ..state.revival import ID_REFUSED, replaced_note
+from ..state.uncertainty import UNRECORDED, incarnation_start
 from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
 from .context import EffectsContext
 from .policy import OVERTAKEN, began_ns
@@ -44,6 +51,7 @@ class RepeatedReports:
     def __init__(self, context: EffectsContext, resource: Resource, token: FencingToken) -> None:
         self._context, self._machine, self._resource = context, context.machine, resource
         self.is_restored = token.incarnation > FIRST_INCARNATION
+        self._restored_ns = incarnation_start(self._machine, *token, context.node_loop.cluster_time_ns()).time_ns
 
     def _first_command(self, command: CommandRecord) -> CommandRecord:
         """The earliest remembered command of the chain of follow-ups that leads to this one."""
@@ -51,12 +59,26 @@ class RepeatedReports:
             command = origin
         return command
 
-    def later_endings(self, commands: Sequence[CommandRecord]) -> dict[str, list[str]]:
-        """For each follow-up that may have been overtaken, the ids that its command's later endings would have."""
+    def successors(self, commands: Sequence[CommandRecord]) -> dict[str, list[str]]:
+        """For each command that may have been overtaken, the ids of the later endings or of the replacements."""
         if not self.is_restored or self._resource.guarantee is Guarantee.NAKED:
             return {}
         stable = (each for each in commands if is_stable_id(each.operation_id))
-        return {each.operation_id: later for each in stable if (later := self._later_ids(each))}
+        found = {each.operation_id: self._later_ids(each) for each in stable}
+        found |= {each: replacement_ids(each) for each in self._replaceable(commands)}
+        return {own: ids for own, ids in found.items() if ids}
+
+    def _replaceable(self, commands: Sequence[CommandRecord]) -> list[str]:
+        """The ids of the commands that the earlier incarnation may have replaced, if a ledger can be asked about that.
+
+        After one retention period, that incarnation would have forgotten the replacement too.
+        """
+        machine, now_ns = self._machine, self._context.node_loop.cluster_time_ns()
+        is_over = 0 < machine.retention.age_limit_ns < now_ns - self._restored_ns
+        if is_over or machine.level < REPLACEMENT_LEVEL or not capabilities(self._resource)._has_ledger:
+            return []
+        ids = (each.operation_id for each in commands if not each.receipt and not is_follow_up_id(each.operation_id))
+        return [each for each in ids if believed_time_ns(each, now_ns) <= self._restored_ns]
 
     def _later_ids(self, follow_up: CommandRecord) -> list[str]:
         if not (reported := self._reported_by(follow_up)):
@@ -90,7 +112,7 @@ class RepeatedReports:
         return _KEY_EXPIRED if 0 < horizon_ns < age_ns and _has_unknown_past(first) else ""
 
     async def overtaken(self, later: dict[str, list[str]]) -> dict[str, AttemptOutcome]:
-        """The outcomes of the follow-ups in :meth:`later_endings` that must not be delivered.
+        """The outcomes of the commands in :meth:`successors` that must not be executed.
 
         A resource without a ledger cannot be asked, so a doubt that the restore has caused is never reported there.
         """
@@ -101,7 +123,14 @@ class RepeatedReports:
         async with bounded(ANSWER_TIMEOUT_S, f"the ledger of resource {self._resource.name!r}"):
             answers = await resource._look_up_successes([Success(each, "", 0, 0) for each in names])
         applied = {name for name, found in zip(names, answers, strict=True) if found is Found.APPLIED}
-        return {own: OVERTAKEN for own, ids in later.items() if own not in applied and not applied.isdisjoint(ids)}
+        overtaken = ((own, ids) for own, ids in later.items() if own not in applied and not applied.isdisjoint(ids))
+        return {own: OVERTAKEN if is_stable_id(own) else _replaced(ids, applied) for own, ids in overtaken}
+
+
+def _replaced(replacements: list[str], applied: set[str]) -> AttemptOutcome:
+    executed = next(each for each in replacements if each in applied)
+    error = f"its replacement {executed!r} took effect before the restore{replaced_note(replacements[0])}"
+    return FinalRejection(AttemptStatus.FAILED, b"", error, False)
 
 
 def _has_unknown_past(command: CommandRecord) -> bool:

@@ -41,6 +41,15 @@ def dry(cluster, source, *more, target=("ledger", "credit")):
     return run_json("submit", *target, "--bulk", source, "--endpoints", cluster.endpoints, "--dry-run", *more)
 
 
+def restore(cluster):
+    cluster.stop("n1")
+    (cluster.folder / "n1").rename(cluster.folder / "lost")
+    restored = run("snapshot", "restore", str(cluster.folder / "backup"), str(cluster.folder / "n1"))
+    assert (restored.exit_code, "a row that was replaced since" in restored.stderr) == (0, True)
+    cluster.start("n1")
+    cluster._elect(cluster.nodes["n1"])
+
+
 def picked(body, *keys):
     return tuple(body[key] for key in keys)
 
@@ -106,17 +115,47 @@ def test_an_original_is_not_redriven_if_a_restore_has_lost_its_executed_replacem
                 database.executescript("DROP TABLE payouts; CREATE TABLE payouts(operation, payee, cents)")
         is_paid = [bulk(cluster, file_of(cluster, row), *REPLACE)[0] for row in corrections][-1] == 0
         assert is_paid == (corrections != ["a,x,-2"])
-        cluster.stop("n1")
-        (tmp_path / "n1").rename(tmp_path / "lost")
-        assert run("snapshot", "restore", str(tmp_path / "backup"), str(tmp_path / "n1")).exit_code == 0
-        cluster.start("n1")
-        cluster._elect(cluster.nodes["n1"])
+        restore(cluster)
         options = ("--endpoints", cluster.endpoints)
         result = run("submit", "ledger", "credit", "--bulk", file_of(cluster, "a,x,-1"), *REPLACE, *options)
         assert "it cannot be replaced, because it may have been redriven before a restore" in result.stderr
         result = run("command", "redrive", "a", *options)
         assert result.exit_code == (6 if is_paid else 0)
         assert (f"has executed its replacement 'a~r{len(corrections)}'" in result.stderr) == is_paid
+
+
+@pytest.mark.parametrize("name", ["b", "018f6a52-7f0c-7d0a-9c55-3f6f0c1d2e3f"])
+@pytest.mark.parametrize("corrections", [[2], [-3, 2]])
+@pytest.mark.parametrize("options", [(), REPLACE])
+def test_a_backup_older_than_a_replaced_row_does_not_pay_it_again(payouts, name, corrections, options):
+    payouts.client.backup(payouts.folder / "backup")
+    for cents in (-2, *corrections):
+        bulk(payouts, file_of(payouts, "a,x,1", f"{name},x,{cents}"), *REPLACE)
+    before = paid(payouts)
+    assert [cents for _, cents in before] == [1, 2]
+    restore(payouts)
+    results = payouts.folder / "results.csv"
+    for _ in range(2):
+        bulk(payouts, file_of(payouts, "a,x,1", f"{name},x,2", "c,x,3"), *options, "--results", str(results))
+        assert paid(payouts) == [*before, ("c", 3)]
+        rows = results.read_text().splitlines()[1:]
+        assert [row.split(",")[4] for row in rows] == ["succeeded", "replaced", "succeeded"]
+        assert f"its replacement {before[1][0]!r} took effect before the restore" in rows[1]
+    assert run("command", "redrive", name, "--not-applied", "--endpoints", payouts.endpoints).exit_code == 6
+
+
+def test_an_original_that_is_unfinished_in_the_backup_does_not_run_after_its_replacement(payouts):
+    options = ("--endpoints", payouts.endpoints)
+    assert run("resource", "pause", "ledger", *options).exit_code == 0
+    bulk(payouts, file_of(payouts, "b,x,1"), "--wait", "committed")
+    payouts.client.backup(payouts.folder / "backup")
+    assert run("command", "cancel", "b", *options).exit_code == 0
+    assert run("resource", "resume", "ledger", *options).exit_code == 0
+    assert bulk(payouts, file_of(payouts, "b,x,2"), "--replace", "cancelled")[0] == 0
+    restore(payouts)
+    assert run("resource", "resume", "ledger", "--endpoints", payouts.endpoints).exit_code == 0
+    payouts.wait_for("b", "failed")
+    assert paid(payouts) == [("b~r1", 2)]
 
 
 @pytest.mark.parametrize("wait", ["accepted", "committed", "done"])
