@@ -398,6 +398,27 @@ def error_renderer(arguments: Sequence[str]) -> Renderer:
 
 
 @contextmanager
+def hangup_terminates() -> Iterator[None]:
+    """Make SIGHUP end the program as SIGTERM does, but with its own exit code. Under ``nohup`` it stays ignored."""
+    hung_up = False
+
+    def hang_up(*_: object) -> None:
+        nonlocal hung_up
+        hung_up = True
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Both the shell and the kernel send it when a terminal closes.
+        signal.raise_signal(signal.SIGTERM)
+
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+            stack.callback(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, hang_up))
+        try:
+            yield
+        finally:
+            if hung_up:  # This also replaces the error of a write to the closed terminal.
+                raise Signalled(signal.SIGHUP)
+
+
+@contextmanager
 def _terminated_by_signal() -> Iterator[None]:
     """Outside asyncio, make SIGTERM unwind the stack like SIGINT, so that files are closed."""
 

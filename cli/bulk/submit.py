@@ -16,7 +16,7 @@ from ...outbox.state.codec import Command, check_command
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import AT_REST
 from ...transport.client.api import restart_timeouts, use_strict_lanes, watch_unsure_replays
-from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, run_async
+from ..app import CLIENT_TIMEOUT_S, Session, UsageProblem, hangup_terminates, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option
 from ..scheduled import not_due, scheduled_beyond
@@ -51,7 +51,7 @@ def submit_bulk(session: Session, resource: str, effect: str, source: str, wait:
     ).mapped(mapping_option(options["map"]))
     # Report an invalid name or prefix once, not for every line.
     check_command(Command(f"{fields.id_prefix}-", resource, effect, "", b""))
-    with ExitStack() as stack:
+    with hangup_terminates(), ExitStack() as stack:
         # Whatever may block is done before the event loop starts, because it would keep the loop from handling signals.
         bulk = _Bulk(session, resource, effect, fields, open_source(source, stack), options, stack)
         try:

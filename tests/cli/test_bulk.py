@@ -406,10 +406,11 @@ def test_lines_from_a_pipe_are_submitted_as_they_come(cluster: Cluster) -> None:
     assert b"\ndone           2\n" in stdout
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)])
 def test_an_interrupted_run_still_prints_its_summary(cluster: Cluster, tmp_path: Path, number: int, code: int) -> None:
     cluster.held.add(f"slow{code}")
-    process = start("submit", "bank", "pay", "--bulk", "-", "--endpoints", cluster.endpoints, "-ojson", "--window=1")
+    options = ("--endpoints", cluster.endpoints, "-ojson", "--window=1", "--results", str(tmp_path / "results"))
+    process = start("submit", "bank", "pay", "--bulk", "-", *options)
     assert process.stdin is not None
     process.stdin.write(b'{"id": "quick%d"}\n{"id": "slow%d"}\n' % (code, code))
     process.stdin.flush()
@@ -420,6 +421,8 @@ def test_an_interrupted_run_still_prints_its_summary(cluster: Cluster, tmp_path:
     assert process.returncode == code
     assert process.stdout is not None
     assert counts(json.loads(process.stdout.read())) == {"done": 1, "unknown": 1}
+    states = [json.loads(line)["state"] for line in (tmp_path / "results").read_text().splitlines()]
+    assert states == ["succeeded", "unknown"]
     for stream in (process.stdin, process.stdout, process.stderr):
         if stream is not None:
             stream.close()
