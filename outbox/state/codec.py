@@ -630,7 +630,7 @@ def check_sizes(command: Command) -> None:
         )
     if not_before_ns or deadline_ns:
         if not (0 <= not_before_ns < TIME_NS_MAX and 0 <= deadline_ns < TIME_NS_MAX):
-            raise CommandInvalid("not_before and deadline are nanoseconds since the Unix epoch")
+            raise CommandInvalid("not_before and deadline must lie between 1970 and February 2116")
         if deadline_ns and deadline_ns <= not_before_ns:
             raise CommandInvalid("the deadline is not after not_before: it could never be executed")
 

@@ -114,7 +114,7 @@ async def test_no_attempt_starts_after_a_cancellation(guarantee, monkeypatch):
         (Pay("bob", id=7), "a string or a UUID", ["bob"]),
         (Pay("bob", id="on-end-" + "0" * 32), "reserved", ["bob"]),
         (Pay("bob", lane="a\nb"), "cannot be printed", ["bob"]),
-        (Pay("bob", in_s=10**11), "not_before", ["bob"]),
+        (Pay("bob", in_s=10**11), "not_before .* February 2116", ["bob"]),
     ],
 )
 @simulated
