@@ -51,6 +51,8 @@ class Database:
         self.restored = False
         self.has_unnamed_rows = False
         """Whether rows without receipts may have come back. The cluster refuses those, and an operator deletes them."""
+        self.refused_elsewhere: set[str] = set()
+        """The operation ids of the rows that another log had refused before this database was copied."""
         self.on_stamp: Callable[[], None] = lambda: None
         """Called after each transaction that has stored another stamp."""
         self.serials: set[int] = set()
@@ -124,6 +126,7 @@ class Database:
         self.lost_rows, self.lost_cancellations = set(other.lost_rows), set(other.lost_cancellations)
         self.undated_cancellations = set(other.undated_cancellations)
         self.has_unnamed_rows = other.has_unnamed_rows
+        self.refused_elsewhere = set(self.refused())
 
     def cancellations(self) -> set[str]:
         """The operation ids whose cancellations are still in the table."""
@@ -149,6 +152,7 @@ class Database:
             self.connection.execute(query, (new, old))
 
     def delete_refused(self) -> None:
+        self.withdrawn |= self.refused_elsewhere.intersection(self.refused())
         with self.connection:
             self.connection.execute("DELETE FROM fencepost_outbox WHERE error LIKE 'OPERATION_ID_REUSED%'")
 

@@ -119,6 +119,8 @@ class OutboxRules(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._replay: Replay | None = None
+        self._unfinished: dict[str, list[CommandRecord]] = {}
+        """By resource, at the point of the entry that the check has reached. One entry can cancel many commands."""
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
         replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
@@ -141,6 +143,7 @@ class OutboxRules(Property):
         )
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
         repaired = {index for index, (each, _) in touched.items() if _is_repaired_by(made, each, replay)}
+        self._unfinished = _unfinished(replay, touched) if isinstance(made, Cancel | Many | Abandon) else {}
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
@@ -296,8 +299,17 @@ class OutboxRules(Property):
             if isinstance(made, Redo):  # A command with a lost effect is failed only if an earlier redo has failed.
                 then = was.requeued(entry)._replace(result=b"") if was.state in ("succeeded", "failed") else was
             elif _is_current(entry, made.token, _active_token(replay, made.resource)):
-                then = _after_cancel(replay, entry, Cancel(known.operation_id, made.token, False, ""), operation, was)
+                then = self._cancelled(replay, entry, Cancel(known.operation_id, made.token, False, ""), operation, was)
             self._expect(entry, operation, was, then if index in lost else was)
+
+    def _cancelled(
+        self, replay: Replay, entry: Entry, made: Cancel, command: CommandRecord, was: RuleState
+    ) -> RuleState:
+        unfinished = self._unfinished[command.resource]
+        then = _after_cancel(replay, entry, made, command, was, is_behind=_is_behind_scheduled(unfinished, command))
+        if then.state is CommandState.CANCELLED:
+            unfinished[:] = [each for each in unfinished if each.index != command.index]
+        return then
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
         """Check an entry that cancels, discards, resolves or expires commands. Also checks the entry that flags
@@ -309,7 +321,7 @@ class OutboxRules(Property):
             then = was
             if isinstance(made, Cancel) and current:
                 operation = replay.machine.commands.get(made.operation_id) or operation  # The archive gives copies.
-                then = _after_cancel(replay, entry, made, operation, was)
+                then = self._cancelled(replay, entry, made, operation, was)
             elif isinstance(made, Discard) and was.state is CommandState.DEAD:
                 then = was._replace(state=CommandState.FAILED)
             elif isinstance(made, Resolve) and current and _is_open_to(made, was):
@@ -397,7 +409,9 @@ def _is_over(entry: Entry, operation: CommandRecord) -> bool:
     return 0 < operation.deadline_ns <= entry.time_ns
 
 
-def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState) -> RuleState:
+def _after_cancel(
+    replay: Replay, entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState, *, is_behind: bool
+) -> RuleState:
     """The expected state after a cancel request. The command is cancelled only if it is certain that no attempt has
     applied it or still can.
     """
@@ -426,7 +440,7 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     # product makes use of that from feature level 3.
     since = was.token.term if was.token and level >= DOUBT_LEVEL else operation.term
     inactive = level >= FENCED_TERMS_LEVEL and _active_token(replay, operation.resource).term < since
-    behind = level >= DOUBT_LEVEL and not was.attempt and _is_behind_scheduled(replay, operation)
+    behind = level >= DOUBT_LEVEL and not was.attempt and is_behind
     if heard and (timed or of_this_leader or inactive or behind):
         return cancelled
     if level >= DOUBT_LEVEL:
@@ -435,9 +449,14 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     return cancelled if made.absent and behind_the_fence else unwanted
 
 
-def _is_behind_scheduled(replay: Replay, operation: CommandRecord) -> bool:
+def _unfinished(replay: Replay, touched: Touched) -> dict[str, list[CommandRecord]]:
+    resources = {each.resource for each, _ in touched.values()}
+    return {name: list(replay.machine.pending.get(name, {}).values()) for name in resources}
+
+
+def _is_behind_scheduled(unfinished: list[CommandRecord], operation: CommandRecord) -> bool:
     """Whether a scheduled command that was never dispatched comes earlier in the lane."""
-    first = list(replay.machine.pending[operation.resource].values())[:LOOKED_AHEAD]
+    first = unfinished[:LOOKED_AHEAD]
     ahead = [each for each in first if each.lane == operation.lane and each.lane_position < operation.lane_position]
     return bool(operation.lane) and any(each.not_before_ns > each.submitted_ns and not each.attempt for each in ahead)
 

@@ -161,15 +161,17 @@ class BoundedWait(Property):
 def rows_first_in_lane(ledger: Ledger, leader: SimNode) -> Iterator[Command]:
     """The rows of the table that are due, have nothing ahead of them in their lanes, and have a defined effect."""
     world = ledger.world
-    if not (names := world.database.operation_ids() if world.database and world.submitted else []):
+    if not (database := world.database) or not world.submitted or not (names := database.operation_ids()):
         return
+    # A row that another log has refused keeps its error, and waits for an operator.
+    refused = database.refused_elsewhere and database.refused_elsewhere.intersection(database.refused())
     lanes = {(each.resource, each.lane) for pending in leader.machine.pending.values() for each in pending.values()}
     for row in map(world.submitted.__getitem__, names):
         spec, lane = leader.host.definition(world.resources[row.resource].spec), (row.resource, row.lane)
         first = not row.lane or lane not in lanes
         lanes.add(lane)
         due = row.not_before_ns <= leader.loop.cluster_time_ns() and row.operation_id not in ledger.first_index
-        if first and due and spec and row.effect in spec.effects:
+        if first and due and spec and row.effect in spec.effects and row.operation_id not in refused:
             yield row
 
 
