@@ -80,6 +80,8 @@ class OlderDatabase:
         self._accepted: set[Loss] = set()
         """The losses that the operator has accepted after an earlier restore."""
         self._has_lost_rows = False
+        self._names_cancellations = True
+        """False if the database went back before the upgrade to the feature level that can name what is lost."""
 
     def _orders(self, count: int, due_s: int = 0) -> list[str]:
         names = [f"order-{len(self._world.submitted) + place}" for place in range(count)]
@@ -130,6 +132,7 @@ class OlderDatabase:
 
     def go_back(self, nodes: str, *, breaks_connections: bool) -> None:
         self._world.note("the database goes back")
+        self._names_cancellations = self._ledger.reference.at_end().machine.level >= RECEIPTS_LEVEL
         if nodes == "killed":
             restart(self._world)
         elif nodes == "leader-killed":
@@ -177,6 +180,7 @@ class OlderDatabase:
             self._world.run_for(WATCH_NS)
             listed, lost = {(each["lost"], each["id"]) for each in self._listed()}, self._lost()
             listed -= {(Lost.CANCELLATION, name) for name in self._database.undated_cancellations} - lost
+            lost -= {each for each in lost - listed if each[0] == Lost.CANCELLATION and not self._names_cancellations}
             if listed == lost:
                 break
         require(listed == lost, f"the list of losses lacks {sorted(lost - listed)}, and adds {sorted(listed - lost)}")
