@@ -62,7 +62,10 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
     if machine.level < VERDICTS_LEVEL and any(each.resource == MACHINE for each in machine.on_end.values()):
         lines.append("what the state machine enqueues for such an ending is executed again too, if it has a default id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):
-        lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
+        lines.append(
+            "a naked resource executes a later command again if you resubmit it; check the resource first, "
+            "also for that command's follow-ups"
+        )
     if machine.level >= REPLACEMENT_LEVEL:
         lines.append(
             "a row that was replaced since (submit --replace) can run again under its first id, unless its resource is "

@@ -294,7 +294,7 @@ class Dispatcher:
         given_up = [""] * len(batch.commands)
         if self.restored:
             given_up = [PASSED if each.lane_position in self.restored.passed else "" for each in batch.commands]
-        if self._reports.is_restored and self._resource.guarantee is Guarantee.KEYED:
+        if self._reports.is_restored and self._resource.guarantee is not Guarantee.FENCED:
             expired = (self._reports.why_not_sent(each, self.retry_horizon_ns) for each in batch.commands)
             given_up = [why or other for why, other in zip(given_up, expired, strict=True)]
         for position, each in enumerate(batch.commands) if batch.doubts else ():

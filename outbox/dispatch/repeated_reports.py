@@ -34,7 +34,8 @@ from .context import EffectsContext
 from .policy import OVERTAKEN, began_ns
 
 _DELIVERED = AttemptOutcome(AttemptStatus.SUCCEEDED, OMITTED_RESULT, "", True)
-_KEY_EXPIRED = "it may have been applied before the restore, and its idempotency key may have expired"
+_MAY_HAVE_RUN = "it may have been applied before the restore"
+_KEY_EXPIRED = f"{_MAY_HAVE_RUN}, and its idempotency key may have expired"
 _ENDINGS_IN_ORDER = ("in-doubt", "dead", "failed", "cancelled", "succeeded")
 """A state counts as a later ending than those before it."""
 
@@ -99,17 +100,20 @@ class RepeatedReports:
         return next(((origin, row) for row, each in follow_ups_of(self._machine, origin) if each is follow_up), None)
 
     def why_not_sent(self, follow_up: CommandRecord, horizon_ns: int) -> str:
-        """Why a follow-up at a ``keyed`` resource goes in doubt instead of being sent; empty if it does not.
+        """Why a follow-up at a ``keyed`` or ``naked`` resource goes in doubt instead of being sent; empty if not.
 
-        The earlier incarnation may have sent it as soon as its command was due, under a key that has expired since.
+        The earlier incarnation may have sent it as soon as its command was due. A ``naked`` resource would execute it
+        again, and so would a ``keyed`` one that has forgotten its key since.
         """
         if not is_stable_id(follow_up.operation_id) or any(row.state in AT_REST for row in follow_up.rows):
             return ""  # If it has been in doubt, a query or an operator has found that it was not applied.
         if not (reported := self._reported_by(follow_up)) or reported[1].state == CommandState.IN_DOUBT:
             return ""
-        first = self._first_command(follow_up)
-        age_ns = self._context.node_loop.cluster_time_ns() - began_ns(first)
-        return _KEY_EXPIRED if 0 < horizon_ns < age_ns and _has_unknown_past(first) else ""
+        if not _has_unknown_past(first := self._first_command(follow_up)):
+            return ""
+        if self._resource.guarantee is Guarantee.NAKED:
+            return _MAY_HAVE_RUN
+        return _KEY_EXPIRED if 0 < horizon_ns < self._context.node_loop.cluster_time_ns() - began_ns(first) else ""
 
     async def overtaken(self, later: dict[str, list[str]]) -> dict[str, AttemptOutcome]:
         """The outcomes of the commands in :meth:`successors` that must not be executed.

@@ -224,6 +224,14 @@ def test_follow_up_is_not_sent_again_once_its_key_may_have_expired(shop, outage_
         assert shop.follow_ups("paid")[0].state == "succeeded"
 
 
+def test_follow_up_of_a_command_from_the_backup_is_not_sent_again_to_a_naked_resource(shop):
+    redefine(shop, db=OnEnd("mail", "credit"))
+    restore(shop, back_up_while_it_waits(shop, "paid", "db"), "db")
+    assert ([each.state for each in shop.follow_ups("paid")], told(shop)) == (["in-doubt"], [("credit", "succeeded")])
+    submit(shop, "new", "db")
+    assert [each.state for each in shop.follow_ups("new")] == ["succeeded"]
+
+
 def test_follow_up_of_a_slow_new_command_is_sent_whatever_the_horizon(shop):
     cards = shop.resources["cards"]
     cards.spec = cards.spec._replace(dispatch=DispatchPolicy(horizon_ns=5 * SECOND))
