@@ -10,6 +10,7 @@ from functools import cache
 from typing import Any
 
 from ...base.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ...base.private_parts import require_parts
 from ..common.errors import library, unavailable
 from ..common.server_url import place_of
 from ..common.tls import ClientTls
@@ -232,6 +233,11 @@ async def pool_of(url: str, tls: ClientTls | None, **options: Any) -> Any:
     pool = ConnectionPool.from_url(re.sub("^valkey(?=s?://)", "redis", url), **options)
     pool.connection_kwargs["decode_responses"] = False  # Records are binary. The URL would override an argument.
     if tls is not None and tls.configured:
+        require_parts(
+            "redis.asyncio.connection",
+            "SSLConnection._connection_arguments",
+            otherwise="it would ignore the TLS settings, and trust the system's authorities",
+        )
         context = await tls.context()
 
         class OwnContext(SSLConnection):

@@ -18,6 +18,7 @@ from typing import Any
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
+from ...base.private_parts import require_parts
 from .database import schema as ledger
 
 VERSION = 4
@@ -174,11 +175,8 @@ def _extend_alembic() -> None:
 
         given = context.metadata if isinstance(context.metadata, Sequence) else [context.metadata]
         if wanted := max((each.info.get("fencepost", 0) for each in given if each is not None), default=0):
-            if not (hasattr(context, "run_name_filters") and hasattr(context, "table_key_to_table")):
-                raise ConfigurationError(
-                    "add_tables cannot keep this release of Alembic from dropping fencepost's tables",
-                    next_step="upgrade fencepost, or write the migration with an older Alembic",
-                )
+            parts = "AutogenContext.run_name_filters", "AutogenContext.table_key_to_table"
+            require_parts("alembic.autogenerate.api", *parts, otherwise="the migration would drop fencepost's tables")
             users_filters, context.run_name_filters = context.run_name_filters, is_compared
             if _migrated_version(context) < wanted:
                 upgrade.ops.append(Tables(new=not _columns(context.connection, TABLES[0]), create=True))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -14,6 +15,7 @@ from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError
 from ...base.forks import PerProcess
+from ...base.private_parts import require_parts
 from ...base.times import Duration, duration_ns
 from ...outbox.dispatch.definition import Definition
 from ...outbox.resource import Guarantee, Resource
@@ -48,6 +50,7 @@ from .runtimes import DEFAULT_LOOP, HandlerLoop, runtime_on
 C = TypeVar("C", bound=ClaimHook)
 A = TypeVar("A", bound=AroundHook)
 
+_HANDLERS_FAIL = "the commands of database handlers would fail"
 _LIMITS = Limits()
 
 
@@ -166,6 +169,10 @@ class OutboxResources:
         """
         if hasattr(connect, "cursor") or not callable(connect):
             raise ConfigurationError(f"resource {name!r}: connect must be a function that returns a connection")
+        if "sqlalchemy.orm" in sys.modules:
+            require_parts("sqlalchemy.orm.session", "_connections", otherwise=_HANDLERS_FAIL)
+        require_parts("psycopg.connection", "lock", otherwise=_HANDLERS_FAIL)
+        require_parts("psycopg.errors", "error_from_result", otherwise=_HANDLERS_FAIL)
         with self._changing():
             self.handlers(
                 name,

@@ -117,9 +117,10 @@ def _prepared(cursor: Any, sql: str) -> str:
     if isinstance(cursor, sqlite3.Cursor):
         cursor.row_factory = None
         return sql
-    if is_instance(cursor, "psycopg", "BaseCursor"):
+    if is_instance(cursor, "psycopg", "Cursor", "AsyncCursor"):
         cursor.row_factory = lambda _: tuple
-    return _in_style(sql, "numeric_dollar" if is_instance(cursor, "psycopg", "RawCursorMixin") else "format")
+    is_raw = is_instance(cursor, "psycopg", "RawCursor", "AsyncRawCursor")
+    return _in_style(sql, "numeric_dollar" if is_raw else "format")
 
 
 def sqlite_autocommits(connection: sqlite3.Connection) -> bool:

@@ -36,7 +36,7 @@ class SessionWatch:
         if is_instance(target, "sqlalchemy", "Session"):
             self.own = target.connection()
             self._listen(target, "after_begin", lambda _, __, connection: self._joined(connection))
-            for connection, *_ in getattr(context, "_connections", {}).values():  # A hook may have used the session.
+            for connection, *_ in context._connections.values():  # A hook may have used the session.
                 self._joined(connection)
         self._listen(self.own, "commit", self._committing)
         self._listen(self.own, "before_cursor_execute", lambda *_: self.before_statement())

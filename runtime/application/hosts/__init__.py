@@ -9,6 +9,7 @@ relies on in each of them.
 
 from __future__ import annotations
 
+from ....base.private_parts import require_parts
 from . import gunicorn, parents, uwsgi
 from .frameworks import is_loaded_for_a_tool, load_django_urls, loading_for_a_tool
 from .parents import hands_over, is_reloader_parent, offering_to_parent, spare_child
@@ -28,9 +29,19 @@ __all__ = [
     "stop_before_exit",
 ]
 
+_SEEN_ON_THE_STACK = {
+    "gunicorn.arbiter": "pid",
+    "gunicorn.app.base": "cfg",
+    "uvicorn.main": "config",
+    "hypercorn.run": "config",
+}
+"""The modules whose frames show that this process is a server's parent, and the name that is read in each."""
+
 
 def start_where_served(start: Start) -> None:
     """Run ``start`` now, in each worker that this process will fork, or not at all if it serves nothing."""
+    for module, name in _SEEN_ON_THE_STACK.items():
+        require_parts(module, name, otherwise="the node could run in the server's parent, and keep its old code")
     if uwsgi.running():
         start = uwsgi.adapted(start)
     if uwsgi.is_master():

@@ -15,6 +15,7 @@ from sqlalchemy.pool import NullPool
 from sqlalchemy.util.topological import sort_as_subsets
 
 from .....base.errors import FencepostError
+from .....base.private_parts import require_parts
 from ..connection import Connection
 from ..statements import refused
 from ..writer import REJECTING, Writer
@@ -22,6 +23,13 @@ from .dialect import URL
 from .driver import Driver
 
 R = TypeVar("R")
+
+require_parts(
+    "sqlalchemy.orm.unitofwork",
+    *("UOWTransaction.execute", "UOWTransaction._generate_actions"),
+    *("execute_aggregate", "sort_key", "isdelete", "mappers", "dependencies"),
+    otherwise="proposals would fail, or the replicas would write their rows in different orders",
+)
 
 LIBRARY = f"SQLAlchemy {sqlalchemy.__version__}"
 _OFFERED: ContextVar[Driver | None] = ContextVar("offered", default=None)

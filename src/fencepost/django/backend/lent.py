@@ -6,10 +6,19 @@ from typing import Any
 
 from django.db.backends.sqlite3 import base, introspection
 
+from ...base.private_parts import require_parts
 from ...runtime.embedding.sqlite.alchemy.driver import Driver, _Cursor
 from ...runtime.embedding.sqlite.statements import OWN_PREFIX, refused
 from ...runtime.embedding.sqlite.writer import Writer
 from .base import Features
+
+require_parts(
+    "django.db.backends.sqlite3.base",
+    *(f"DatabaseWrapper._savepoint{ending}" for ending in ("", "_commit", "_rollback")),
+    *(f"DatabaseWrapper.{name}" for name in ("_start_transaction_under_autocommit", "_set_autocommit", "_rollback")),
+    "SQLiteCursorWrapper.convert_query",
+    otherwise="proposals would fail, or keep writes that atomic() has rolled back",
+)
 
 _INSPECTION = re.compile(r'PRAGMA (table_x?info|index_(?:list|info)|foreign_key_(?:list|check))(?:\("(.*)"\))?')
 
