@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.errors import DirectoryLocked
 from fencepost.runtime.embedding.sqlite.transfer import importing
+from fencepost.runtime.embedding.sqlite.transfer.original import Original
 from fencepost.storage.backup.restore import WORK
 
 from .support import (
@@ -23,6 +25,7 @@ from .support import (
     on_connect,
     patch,
     rows,
+    select,
 )
 
 LARGEST = 2**63 - 1
@@ -125,29 +128,63 @@ async def test_an_index_in_the_programs_order_needs_its_hook(tmp_path):
         assert await rows(cluster.nodes["n1"], "SELECT a FROM t ORDER BY a") == [("c",), ("b",), ("a",)]
 
 
-SPILL = f"PRAGMA cache_size = 2; BEGIN; DELETE FROM notes; {NUMBERS} INSERT INTO notes SELECT zeroblob(999) FROM n"
+SPILL = f"""
+    {NUMBERS} INSERT INTO notes SELECT zeroblob(999) FROM n;
+    PRAGMA cache_size = 2; BEGIN; UPDATE notes SET text = iif(text = 'kept', 'lost', printf('%999s', 'uncommitted'));
+"""
+"""The update outgrows the cache, so SQLite writes its pages to the file before any commit."""
+NOTES = "SELECT DISTINCT trim(text) FROM notes WHERE typeof(text) = 'text' ORDER BY 1"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("script", "sides", "expected"),
+    ("script", "sides", "without_sides", "expected"),
     [
-        ("PRAGMA journal_mode = WAL; INSERT INTO notes VALUES ('late')", {"-wal", "-shm"}, ["kept", "late"]),
-        (SPILL, {"-journal"}, ["kept"]),
+        ("PRAGMA journal_mode = WAL; INSERT INTO notes VALUES ('late')", {"-wal", "-shm"}, ["kept"], ["kept", "late"]),
+        (SPILL, {"-journal"}, ["lost", "uncommitted"], ["kept"]),
     ],
     ids=["wal", "hot journal"],
 )
-async def test_a_file_is_refused_while_in_use_and_recovered_after_a_crash(tmp_path, script, sides, expected):
+async def test_a_file_is_refused_while_in_use_and_recovered_after_a_crash(
+    tmp_path, script, sides, without_sides, expected
+):
     (folder := tmp_path / "old").mkdir()
     (link := tmp_path / "link.db").symlink_to(file := database(folder / "a.db"))
     with held_open(file, script):
         assert "is in use" in found(link, tmp_path / "n1", exits=2)
     before = files_in(folder)
     assert {name.removeprefix("a.db") for name in before} == {"", *sides}
+    assert select(file, NOTES) == [(text,) for text in without_sides]
     found(link, tmp_path / "n1")
     async with cluster_of(dry_run(link)["schema"], tmp_path) as cluster:
-        assert await rows(cluster.nodes["n1"], "SELECT text FROM notes") == [(text,) for text in expected]
+        assert await rows(cluster.nodes["n1"], NOTES) == [(text,) for text in expected]
     assert files_in(folder) == before
+
+
+def test_files_that_differ_only_in_their_wal_have_different_digests(tmp_path):
+    file = database(tmp_path / "a.db", f"PRAGMA journal_mode = WAL; {SHOP}")
+    contents, digest = file.read_bytes(), Original(file).digest()
+    with held_open(file, "DELETE FROM notes"):
+        pass
+    assert file.read_bytes() == contents
+    assert Original(file).digest() != digest
+
+
+def test_a_journal_that_was_committed_and_kept_needs_no_copy_of_the_file(tmp_path):
+    file = database(tmp_path / "a.db", f"PRAGMA journal_mode = PERSIST; {SHOP}")
+    assert (tmp_path / "a.db-journal").stat().st_size
+    assert Original(file).committed(lambda size: tmp_path) == file
+
+
+def test_a_file_that_changes_while_it_is_copied_for_its_recovery_is_not_recovered(tmp_path):
+    def write_meanwhile(size):
+        with held_open(file, "DELETE FROM items"):
+            return tmp_path
+
+    with held_open(file := database(tmp_path / "a.db"), "PRAGMA journal_mode = WAL; DELETE FROM notes"):
+        pass
+    with pytest.raises(DirectoryLocked, match="has changed"):
+        Original(file).committed(write_meanwhile)
 
 
 def test_a_closed_file_in_wal_mode_gets_no_side_files(tmp_path):
