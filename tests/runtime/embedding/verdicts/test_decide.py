@@ -56,6 +56,7 @@ def words(decision):
     ("reports", "expected"),
     [
         ((BLANK, BLANK, BLANK), None),
+        ((DOWN, DOWN, DOWN), None),
         ((has(X),), "tell x"),
         ((has(X, Y, X), has(X, Y), BLANK), "tell xy"),
         ((has(X, Y), has(X, X), BLANK), "tell x"),
@@ -179,3 +180,71 @@ def test_nodes_that_have_given_way_go_on_only_if_every_voter_has(other, splits):
 
 def test_a_replay_that_fails_does_not_take_back_what_an_earlier_leader_may_have_shown():
     assert verdict(NOT_REPLAYING, has(X), DOWN, term_start=12) == "wait, or else record x weakly"
+
+
+@pytest.mark.parametrize(
+    ("reports", "expected"),
+    [
+        ((has(X), has(X, applied=11, is_provisional=True), BLANK), "record x weakly"),
+        ((BLANK, copy(X)._replace(applied=11), BLANK), "tell x weakly"),
+    ],
+)
+def test_what_a_node_has_applied_is_not_firm_if_it_lacked_a_verdict_or_may_rest_on_a_copy(reports, expected):
+    assert verdict(*reports) == expected
+
+
+def test_a_failure_of_a_later_entry_is_no_vote_on_this_one():
+    fails_next = has(X, failure=FAILED.failure._replace(entry=12))
+    assert verdict(fails_next, fails_next, DOWN) == "tell x"
+
+
+def test_a_mark_of_an_entry_that_is_decided_is_no_vote():
+    behind = BLANK._replace(after=9, applied=9, marks={10: Y})
+    assert verdict(has(X), has(X), behind) == "tell x"
+
+
+def test_an_entry_that_the_log_has_abandoned_is_not_abandoned_again():
+    assert verdict(FAILED, FAILED, DOWN, abandoned=[11]) is None
+    assert verdict(BLANK, SKIPPED_EARLIER, SKIPPED_EARLIER, abandoned=[7]) is None
+
+
+def test_a_majority_does_not_wait_for_a_slow_leader():
+    assert verdict(BLANK, has(Y), has(Y), slow="a") == "record y"
+
+
+def test_a_former_leader_is_believed_only_once_it_has_verified_its_checksums():
+    assert verdict(has(X), has(Y, has_led=True, is_verified=False), DOWN, term_start=12, slow="c") is None
+
+
+def test_a_minority_waits_only_for_an_absent_voter_that_can_change_the_outcome():
+    assert verdict(has(X), STOPPED, DOWN) == "record x weakly"
+    assert verdict(has(X), WITHOUT_STATE, WITHOUT_STATE, term_start=12) == "record x weakly"
+    assert verdict(has(X), has(0), DOWN, term_start=12) == "record x weakly"
+
+
+def test_a_majority_ends_where_one_of_its_nodes_does_not_know_its_mark():
+    assert verdict(has(X, Y), has(X, 0), DOWN) == "tell x"
+
+
+def test_a_difference_in_an_entry_that_is_decided_holds_nothing_back():
+    one, other = (has(X, X)._replace(after=9, marks={10: mark, 11: X, 12: X}) for mark in (X, Y))
+    assert verdict(one, other, DOWN) == "tell xx"
+
+
+def test_split_replicas_are_settled_beyond_their_differences_and_only_with_the_marks_of_the_leader():
+    assert decision_of(has(X, X), has(X, Y), DOWN, compares=False).outcomes.through == 12
+    assert decision_of(WITHOUT_STATE, has(X), has(X), compares=False).outcomes.marks == {11: 0}
+
+
+@pytest.mark.parametrize(("same_build", "mark"), [(True, X), (False, without_result(X))])
+def test_results_are_recorded_only_if_all_nodes_have_one_build(same_build, mark):
+    assert decision_of(has(X), has(X), DOWN, same_build=same_build).outcomes.marks == {11: mark}
+
+
+def test_a_voter_without_a_report_has_not_given_way():
+    assert split_for({"a": has(differs_at=21)}, "ab", split_index=20) is None
+
+
+@pytest.mark.parametrize(("scan", "subject"), [(Scan(), "the schema"), (Scan("t"), "the table t")])
+def test_a_split_names_what_was_scanned(scan, subject):
+    assert decision_of(has(X), has(Y), scans={11: scan}) == Split(f"{subject} at entry 11 differs on a and on b")
