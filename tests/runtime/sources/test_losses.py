@@ -159,6 +159,25 @@ def test_cancelled_row_that_is_refused_holds_its_lane(shop):
     assert (shop.refused(), shop.executions()) == ({"first": "OPERATION_ID_REUSED"}, {"first": 1})
 
 
+def test_cancelled_row_causes_a_new_pass_only_once_it_is_deleted(shop, monkeypatch):
+    async def settle_nothing(*arguments, **options):
+        return set()
+
+    shop.kill("n1")
+    monkeypatch.setattr(Relay, "_survey", lambda _: asyncio.sleep(0))  # It also asks for a pass if a row stays.
+    shop.work()
+    passes, rewind = [], SimTable.rewind
+    monkeypatch.setattr(SimTable, "rewind", lambda table: (passes.append(table), rewind(table)))
+    with monkeypatch.context() as locked:
+        locked.setattr(SimTable, "settle", settle_nothing)
+        shop.order("unwanted", "mail")
+        shop.database.cancel("unwanted", in_time=True)
+        shop.work(5)
+        assert (state(shop, "unwanted"), shop.database.commands(), len(passes)) == ("cancelled", {"unwanted"}, 0)
+    shop.work(5)
+    assert (shop.database.commands(), len(passes)) == (set(), 1)
+
+
 def test_log_that_a_resource_has_halted_takes_no_cancelled_row(shop):
     shop.order("unfinished", lane="", in_s=100)
     shop.work()
