@@ -9,9 +9,10 @@ import pytest
 
 from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
+from fencepost.storage.reader import read_log
 
 from .crashes import crash_at_every_step
-from .world import Log, entries, open_directory, open_log, opened, recover
+from .world import ROOT, Log, entries, open_directory, open_log, opened, recover
 
 pytestmark = pytest.mark.slow
 
@@ -123,6 +124,7 @@ def test_repair_of_a_torn_tail_survives_a_crash_at_any_step() -> None:
         disk.after_step = after_step
         log.wait(log.write(entries(4, 4, size=3000)))
         disk.after_step = lambda operation: None
+    assert any(read_log(ROOT, image).torn_bytes for image in torn)
     for image in torn:
         for left, _, what in crash_at_every_step(image, recovery_of(image)):
             recovered = recover(left)

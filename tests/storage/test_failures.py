@@ -189,6 +189,7 @@ def test_full_disk_during_preallocation_is_tolerated() -> None:
     disk.capacity_bytes = disk.used_bytes + 8000
     for index in range(1, 11):
         log.wait(log.write(entries(index, index)))
+    assert any(disk.read(ROOT / FIRST)[-512:])  # No preallocated zeros follow the last record.
     log.close()
     assert log.failures == []
     assert recover(disk.after_power_loss()).entries == entries(1, 10)
@@ -215,8 +216,9 @@ def test_close_on_a_full_disk_succeeds() -> None:
     log = open_log(disk)
     write_three(log)
     disk.fail("write", 1, errno.ENOSPC)
+    writes = disk.calls["write"]
     log.close()
-    assert log.failures == []
+    assert (disk.calls["write"] > writes, log.failures) == (True, [])
     assert recover(disk).entries == entries(1, 3)
 
 

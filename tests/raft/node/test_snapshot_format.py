@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import random
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -210,3 +211,19 @@ def test_an_entry_of_an_unknown_kind_is_not_applied(node: Node) -> None:
     with pytest.raises(UnknownEntry):
         node.applier.apply([Entry(13, 1, 77, 1, b"")])
     assert node.applier.last_applied == 12
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "says"),
+    [
+        (b"fencepsn", b"fencepsx", "does not start with a head"),
+        (b"\0\0\0\1\0\0\0\2", b"\0\0\0\1\0\0\0\1", "names a machine twice"),
+        (b"M\0\0\0\2", b"X\0\0\0\2", "a piece of type"),
+        (b"M\0\0\0\2", b"M\0\0\0\3", "out of its place"),
+    ],
+)
+def test_a_wrong_structure_is_refused_although_the_digest_is_right(old: bytes, new: bytes, says: str) -> None:
+    *pieces, tail = encode_snapshot([(1, [b"one"]), (2, [b"two"])])
+    body = b"".join(pieces).replace(old, new, 1)
+    with pytest.raises(StorageCorrupt, match=says):
+        decode_snapshot([body, tail[:-16], hashlib.blake2b(body, digest_size=16).digest()], {1: list, 2: list})

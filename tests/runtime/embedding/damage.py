@@ -9,15 +9,15 @@ def contents(path):
     return subprocess.run(["cat", path], capture_output=True, check=True).stdout
 
 
-def _write(path, offset, data):
+def overwrite(path, offset, data):
     command = ["dd", f"of={path}", "bs=1", f"seek={offset}", "conv=notrunc"]
     subprocess.run(command, input=data, capture_output=True, check=True)
 
 
 def flip(path, offset, bit=0):
-    _write(path, offset, bytes([contents(path)[offset] ^ 1 << bit]))
+    overwrite(path, offset, bytes([contents(path)[offset] ^ 1 << bit]))
 
 
 def zero(path, offset):
     """The page that has this offset."""
-    _write(path, offset // PAGE * PAGE, bytes(PAGE))
+    overwrite(path, offset // PAGE * PAGE, bytes(PAGE))

@@ -177,3 +177,19 @@ def test_a_backup_is_restored_into_volumes(monkeypatch):
     saved.restore(disk)
     assert saved.start(disk.after_power_loss())[1] is not None
     assert set(files(disk)) == {1, 2}
+
+
+def test_a_part_of_a_volume_that_is_cut_short_is_not_read():
+    disk, _ = holding(1)
+    disk.poke(path := files(disk)[1], b"\1" * 100)
+    with pytest.raises(StorageCorrupt, match="size"):
+        VolumeFiles(disk, path.parent).read(state(1).volumes[0].name, 50, 100)
+
+
+def test_no_volume_is_stored_for_a_catalog_that_is_larger_than_its_snapshot():
+    stream = b"".join(state(1)).removesuffix(b"the body of a snapshot")
+    snapshot = holding(1)[1].newest()._replace(size_bytes=len(stream))
+    store = open_store(disk := SimDisk())
+    store.store_chunk(snapshot, 0, stream)
+    assert not files(disk)
+    assert not store.finish(snapshot)

@@ -161,3 +161,9 @@ def test_frames_before_an_invalid_one_are_returned_and_the_decoder_then_stays_fa
     assert decoder.failure is not None
     with pytest.raises(FrameInvalid):
         decoder.feed(STREAM)
+
+
+def test_a_whole_header_with_another_magic_number_is_named_as_foreign() -> None:
+    _, failure = decode([b"XX" + encode_frame(1, b"")[2:]])
+    assert failure is not None
+    assert "not a fencepost frame" in failure.message

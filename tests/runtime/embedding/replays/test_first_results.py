@@ -124,3 +124,14 @@ def test_the_file_keeps_neither_long_results_nor_what_a_snapshot_covers():
     assert run(disk, ["y" * RESULT_BYTES_MAX, 2]) is None
     run(disk, [], snapshot=2)
     assert disk.size(PATH) == 0
+
+
+def test_a_damaged_length_causes_no_large_read():
+    class Modest(SimDisk):
+        def read_at(self, path, offset, length):
+            assert length <= first_results.BLOCK_BYTES
+            return super().read_at(path, offset, length)
+
+    run(disk := Modest(), [1])
+    disk.rot(PATH, 0)
+    assert run(disk, [2]) is None

@@ -100,6 +100,7 @@ def test_wal_stays_bounded_while_views_always_overlap(machine, tmp_path, monkeyp
 def test_writes_pass_a_long_view_and_the_wal_shrinks_after_it(machine, tmp_path):
     with machine.view():
         batch(machine, add(1, 500_000))
+    assert (tmp_path / "db-wal").stat().st_size > database.WAL_BYTES
     for key in (2, 3):
         batch(machine, add(key))
     assert (tmp_path / "db-wal").stat().st_size <= database.WAL_BYTES

@@ -71,6 +71,7 @@ def test_wal_beside_a_deleted_file_is_dropped(path):
     with opened(path) as machine:
         batch(machine, add(2))
         shutil.copy(f"{path}-wal", path.with_name("other-wal"))
+    assert path.with_name("other-wal").stat().st_size
     with closing(make(path.with_name("other"))) as machine:
         assert (machine.open(), column(machine)) == ([], [])
 

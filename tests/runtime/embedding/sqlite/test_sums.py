@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 import sqlite3
+import sys
 from contextlib import ExitStack, closing, suppress
 from itertools import count
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
 from fencepost import ConfigurationError
@@ -15,7 +17,7 @@ from fencepost.base.errors import StorageCorrupt
 from fencepost.runtime.embedding.hosts.disk.bookmarks import CopyDamaged, StateDamaged
 from fencepost.runtime.embedding.sqlite import database, files, inspector, space
 
-from ..damage import PAGE, contents, flip, zero
+from ..damage import PAGE, contents, flip, overwrite, zero
 from .support import CONTEXT, SCHEMA, add, column, make, numbers, opened, slices
 
 pytestmark = pytest.mark.slow
@@ -377,3 +379,69 @@ def test_deleted_or_outdated_checksums_count_as_an_edit(path, are_deleted):
         files.sums_of(path).unlink()
     with reopened(path) as machine:
         assert [machine._notice_edit(), machine._notice_edit()] == [True, False]
+
+
+def test_damage_to_the_checksums_is_not_blamed_on_the_database(path):
+    stored = contents(sums := files.sums_of(path))
+    for offset in range(0, len(stored), 3):
+        sums.write_bytes(stored)
+        flip(sums, offset)
+        with reopened(path) as machine:
+            assert machine._notice_edit(), offset
+            slices(machine)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "are_used"),
+    [
+        (b"fpps", b"fpps", True),
+        (b"fpps\1", b"fpps\2", False),
+        (sys.byteorder.encode(), sys.byteorder.upper().encode(), False),
+    ],
+    ids=["unchanged", "format", "byte order"],
+)
+def test_intact_checksums_of_another_format_or_byte_order_are_not_used(path, old, new, are_used):
+    data = contents(files.sums_of(path))[:-4].replace(old, new, 1)
+    files.sums_of(path).write_bytes(data + google_crc32c.value(data).to_bytes(4))
+    with reopened(path) as machine:
+        assert machine._notice_edit() != are_used
+
+
+def test_no_false_alarm_after_another_program_has_made_the_file_larger(path):
+    size = path.stat().st_size
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute(add(30, 50_000))
+    assert path.stat().st_size > size
+    with reopened(path) as machine:
+        slices(machine)
+
+
+def test_a_lost_write_is_found_although_an_earlier_use_of_the_wal_has_left_that_page_behind(path):
+    def write(letter):
+        commit(machine, f"UPDATE t SET v = printf('row-30-%.*c', 300, '{letter}') WHERE k = 30")
+
+    with reopened(path) as machine:
+        commit(machine, add(1000, 100_000))
+        write("a")
+        machine._database._checkpoint("RESTART")
+        at = contents(path).index(b"row-30-a") // PAGE * PAGE
+        outdated = contents(path)[at : at + PAGE]
+        write("b")
+        machine._database._checkpoint("RESTART")
+        write("c")
+        assert outdated in contents(f"{path}-wal")
+        overwrite(path, at, outdated)
+        with pytest.raises(StateDamaged, match=f"page {at // PAGE + 1} "):
+            machine._database.empty_wal()
+
+
+def test_a_batch_that_outgrows_the_cache_reaches_no_copy_and_no_restart_before_its_commit(path):
+    with reopened(path) as machine:
+        machine._database.writer.own("PRAGMA cache_size = 2").fetchall()
+        machine.apply(CONTEXT, "UPDATE t SET v = printf('uncommitted-%.*c', 3000, 'x')")
+        assert b"uncommitted" in contents(f"{path}-wal")
+        assert b"uncommitted" not in copy_of(machine)
+        left = crashed(path)
+    with reopened(left) as machine:
+        assert column(machine, "SELECT DISTINCT substr(v, 1, 3) FROM t") == ["row"]
+        slices(machine)
