@@ -205,6 +205,12 @@ def test_a_resume_file_skips_finished_commands(cluster: Cluster, tmp_path: Path)
     assert (code, body["conflicts"]) == (6, 1)
 
 
+def test_a_resume_file_that_ends_within_its_first_line_is_begun_again(cluster: Cluster, tmp_path: Path) -> None:
+    (journal := tmp_path / "journal").write_text('{"fencepost": "bu')
+    source = write(tmp_path / "rows", [{"id": "h1"}])
+    assert [bulk(cluster, source, "--resume-file", str(journal))[1]["resumed"] for _ in range(2)] == [0, 1]
+
+
 def test_a_resume_file_records_only_final_outcomes(cluster: Cluster, tmp_path: Path) -> None:
     """A command that is only committed is not recorded as done, so a later run still waits for its outcome."""
     source, journal = write(tmp_path / "rows", [{"id": "o1"}, {"id": "o2"}]), tmp_path / "journal"

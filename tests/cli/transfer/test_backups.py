@@ -65,9 +65,11 @@ def overwrite(path, offset: int, data: bytes) -> None:
         lambda file: overwrite(file, 2 * 4096, bytes(4096)),
         lambda file: overwrite(file, 0, bytes(4096)),
         lambda file: overwrite(file, 0, b"X"),
+        lambda file: overwrite(file, 0, bytes(100)),
+        lambda file: patch(file, b"CREATE TABLE _fencepost", b"CREATE TABL\xff _fencepost"),
         lambda file: file.write_bytes(file.read_bytes()[:-4096]),
     ],
-    ids=["index", "schema", "schema not UTF-8", "page", "first page", "header", "end"],
+    ids=["index", "schema", "schema not UTF-8", "page", "first page", "header", "whole header", "own table", "end"],
 )
 def test_a_damaged_database_is_neither_verified_nor_exported(tmp_path, inspect, spoil):
     file = database(tmp_path / "a.db", f"PRAGMA journal_mode = WAL; {SHOP} {OWN}")

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from fencepost import ConfigurationError, Retention
 from fencepost.api.proposals.codec import MsgpackCodec, checked
 from fencepost.api.proposals.envelope import (
+    SNAPSHOT_MAGIC,
     ApplyResult,
     Envelope,
     Status,
@@ -323,6 +324,11 @@ def test_state_machine_can_be_added_to_a_cluster_only_if_nothing_was_proposed() 
     plain.apply(entry(1, b"x"))
     with pytest.raises(StorageFormatUnknown, match="no state machine"):
         machine.restore(list(plain.snapshot()))
+
+
+def test_a_head_that_ends_before_its_format_is_refused() -> None:
+    with pytest.raises(StorageFormatUnknown):
+        embedded(Counters()).restore([SNAPSHOT_MAGIC])
 
 
 class Compared(Counters):

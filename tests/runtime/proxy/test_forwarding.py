@@ -139,6 +139,14 @@ def test_unopenable_fence_file_gives_clear_error(tmp_path: Path, place: str) -> 
         store_in(tmp_path / place)
 
 
+def test_fence_file_of_a_newer_format_is_refused(tmp_path: Path) -> None:
+    store = store_in(tmp_path)
+    store._connection.execute("UPDATE proxy SET format = format + 1")
+    store.close()
+    with pytest.raises(ConfigurationError, match="is of format"):
+        store_in(tmp_path)
+
+
 def test_status_does_not_scan_stored_responses(tmp_path: Path) -> None:
     """Computing the status must be cheap: anyone may request it, and it blocks the thread that all requests need."""
     steps: list[int] = []

@@ -11,6 +11,7 @@ import pytest
 
 from fencepost import ApplyContext, SqliteMachine
 from fencepost.base import errors
+from fencepost.runtime.embedding.hosts.disk.bookmarks import StateDamaged
 from fencepost.runtime.embedding.machine_codecs import codecs_of
 
 from .support import CONTEXT, SCHEMA, add, batch, column, execute, make, opened
@@ -129,3 +130,13 @@ class Typed:
 def test_codec_comes_from_the_annotations_of_any_callable(tmp_path, apply):
     commands, _ = codecs_of(SqliteMachine(tmp_path / "db", schema=SCHEMA, apply=apply))
     assert commands.decode(commands.encode({1})) == {1}
+
+
+@pytest.mark.parametrize("spoil", [lambda data: data[:99], lambda data: b"X" + data[1:]], ids=["short", "magic"])
+@pytest.mark.parametrize("beside", ["", "-sums", "-damaged"])
+def test_a_file_without_sqlites_header_is_up_for_repair_only_beside_a_machines_files(path, spoil, beside):
+    (other := path.with_name("other")).write_bytes(spoil(path.read_bytes()))
+    path.with_name(f"other{beside}").touch()
+    with pytest.raises(errors.StorageCorrupt, match="not an SQLite database") as raised:
+        make(other).open()
+    assert isinstance(raised.value, StateDamaged) == bool(beside)

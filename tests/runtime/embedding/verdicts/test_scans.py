@@ -126,8 +126,9 @@ def test_a_node_that_leads_again_begins_a_pass():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("returning", "confirmed"), [(["n3"], False), (["n3", "n2"], True)])
 @simulated
-async def test_a_copy_is_not_confirmed_by_the_node_that_it_came_from():
+async def test_a_copy_is_confirmed_only_with_a_node_that_it_has_not_come_from(returning, confirmed):
     async with Stores(corrected, corrected, corrected, retained_entries=0) as fleet:
         await fleet.transfer_leadership("n1")
         await fleet.nodes["n1"].propose("tea")
@@ -137,10 +138,14 @@ async def test_a_copy_is_not_confirmed_by_the_node_that_it_came_from():
         for path in fleet.folder.glob("n3.state*"):
             path.unlink()
         await fleet.stop("n2")
-        passes = []
-        for returning in ("n3", "n2"):
-            await fleet.start(returning)
+        for name in returning:
+            await fleet.start(name)
             await fleet.copied("n3")
             await pass_time(5)
-            passes.append((await fleet.ask(GetMachine())).comparison)
-        assert [(each.running, each.confirmed) for each in passes] == [(False, False), (False, True)]
+        comparison = (await fleet.ask(GetMachine())).comparison
+        assert (comparison.running, comparison.confirmed) == (False, confirmed)
+        # A node that loses to an unconfirmed copy may have been right, and says so.
+        node = fleet.nodes["n3"]
+        node._started.server.verdicts.checker.outvoted(node.status.applied_index, "its digest differs")
+        await pass_time(5)
+        assert ("overruled" in await fleet.findings()) != confirmed
