@@ -50,7 +50,7 @@ from .runtimes import DEFAULT_LOOP, HandlerLoop, runtime_on
 C = TypeVar("C", bound=ClaimHook)
 A = TypeVar("A", bound=AroundHook)
 
-_HANDLERS_FAIL = "the commands of database handlers would fail"
+_HANDLERS_FAIL = "the calls of database handlers would fail"
 _LIMITS = Limits()
 
 
