@@ -83,7 +83,7 @@ from .embedding.replays.watch import ReplayWatch
 from .embedding.verdicts.operator import MachineCalls
 from .embedding.verdicts.wiring import Verdicts
 from .health import HealthMonitor
-from .history import HistoryKeeper
+from .history import HistoryKeeper, may_found
 from .hold.releasing import ReleaseCalls
 from .hold.rows import HeldRows
 from .hold.state import Hold
@@ -357,6 +357,9 @@ class WiredNode:
             previous_index=recovered.previous_index,
             previous_term=recovered.previous_term,
             older=recovered.older,
+            excluded=bool(directory.identity.excluded),
+            may_found=may_found(directory.identity.origin),
+            first_entry_data=lambda: self.levels.first_entry_data(),
         )
 
     def _service(self, ports: Ports) -> ClientService:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from ..api.status import Check, HistoryStatus
 from ..base.errors import StorageError
 from ..base.token import FIRST_INCARNATION
+from ..raft.core.events import HistoryChanged
 from ..raft.node.loop import RaftLoop
 from ..storage.directory.formatting import RECOVERY_ORIGIN
 from ..storage.directory.identity import DataDirectory
@@ -18,6 +19,11 @@ def refuse_second_cluster(directory: DataDirectory) -> None:
     """Raise :class:`ClusterExists` if the directory's node has given up founding a cluster."""
     if founders.gave_up(reason := directory.identity.excluded):
         raise founders.cluster_exists(directory.node_id, reason)
+
+
+def may_found(origin: str) -> bool:
+    """An empty founder that has met a restored node waits for its log. Two of them could elect each other."""
+    return not origin or origin.startswith(founders.FOUNDING)
 
 
 class HistoryKeeper:
@@ -42,14 +48,9 @@ class HistoryKeeper:
             changed=self._changed,
             is_held=lambda: directory.identity.is_held,
         )
-        loop.raft.excluded = bool(self.history.excluded)
-        self._note_origin()
+        self._told = loop.raft.excluded, loop.raft.may_found
+        """What the core knows of the history, or will know in its next turn."""
         self.history.log_exclusion()
-
-    def _note_origin(self) -> None:
-        """An empty founder that has met a restored node waits for its log. Two of them could elect each other."""
-        origin = self.history.origin
-        self._loop.raft.may_found = not origin or origin.startswith(founders.FOUNDING)
 
     def founded(self, founder: str) -> None:
         """The log's first entry was applied, and names the first leader's data directory and the time."""
@@ -61,7 +62,9 @@ class HistoryKeeper:
 
     def _changed(self, disconnect: bool) -> None:
         history, loop = self.history, self._loop
-        self._note_origin()
+        if (known := (bool(history.excluded), may_found(history.origin))) != self._told:
+            self._told = known
+            loop.feed(HistoryChanged(loop.now(), *known))
         try:
             self._directory.record_history(history.origin, history.excluded)
         except StorageError as error:
@@ -70,7 +73,6 @@ class HistoryKeeper:
             # A wiped member stays up, so that `status` can show it. No cluster has this node as a working member.
             loop.fail(founders.cluster_exists(self._directory.node_id, history.excluded))
         elif history.excluded:
-            loop.raft.excluded = True
             loop.step_down("excluded")
         if disconnect:
             # This may run within a handshake, whose connection must first finish its reply.

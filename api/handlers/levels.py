@@ -82,7 +82,6 @@ class FeatureLevels(LoopObserver):
         self._links = links
         self._leader_address = leader_address
         self._raised_in_term = 0
-        loop.raft.first_entry_data = self._first_entry_data
         self._follow()
 
     @property
@@ -178,7 +177,7 @@ class FeatureLevels(LoopObserver):
     def _common_level(self) -> int:
         return min([SUPPORTED_LEVEL, *(peer.supported for peer in self.known.peers.values())])
 
-    def _first_entry_data(self) -> bytes:
+    def first_entry_data(self) -> bytes:
         level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
         if level > FIRST_LEVEL and not self._initial_level and (absent := self._unmet()):
             return encode_change(

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ...base.units import SECOND
+from ...raft.core.events import SnapshotFloor
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from ..state.state import OutboxState
@@ -31,7 +32,8 @@ class SnapshotPacer(LoopObserver):
         """``machine_bytes()`` is the size of the embedded machine's last snapshot."""
         self._machine_bytes = machine_bytes
         self._paced_for = 0
-        self._raft = loop.raft
+        self._loop = loop
+        self._floor = (0, 0)
         self._state = state
         self._next_at = 0
 
@@ -44,7 +46,10 @@ class SnapshotPacer(LoopObserver):
         size = sum([each.all_bytes for each in self._state.backlogs.values()])
         factor = EXPANSION if commands >= UNFINISHED_MIN else 0
         growth = machine_bytes // 2 if machine_bytes >= MACHINE_BYTES_MIN else 0
-        self._raft.snapshot_floor = (
+        floor = (
             factor * commands + growth // _COMMAND_BYTES,
             factor * (size + _COMMAND_BYTES * commands) + growth,
         )
+        if floor != self._floor:
+            self._floor = floor
+            self._loop.feed(SnapshotFloor(now, *floor))

@@ -192,6 +192,22 @@ class Spare(NamedTuple):
     peers: frozenset[str]
 
 
+class HistoryChanged(NamedTuple):
+    """The node has learned more about its cluster. See ``RaftState.excluded`` and ``RaftState.may_found``."""
+
+    now: int
+    excluded: bool
+    may_found: bool
+
+
+class SnapshotFloor(NamedTuple):
+    """No snapshot is due until this many entries or bytes were applied since the last one."""
+
+    now: int
+    entries: int
+    size_bytes: int
+
+
 class CompactLog(NamedTuple):
     """Compact the log up to ``index``, even if that leaves fewer entries than the options retain.
 
@@ -269,6 +285,8 @@ Event = (
     | StateWanted
     | KnownCommitted
     | Spare
+    | HistoryChanged
+    | SnapshotFloor
     | CompactLog
     | ChunkUnavailable
     | EntriesRead

@@ -55,6 +55,9 @@ class RaftState:
         previous_index: int = 0,
         previous_term: int = 0,
         older: OlderEntries | None = None,
+        excluded: bool = False,
+        may_found: bool = True,
+        first_entry_data: Callable[[], bytes] = bytes,
     ) -> None:
         """``between(low, high)`` is the injected randomness. ``commit_index`` is a recovered lower bound.
 
@@ -67,7 +70,7 @@ class RaftState:
         self.node_id = node_id
         self.options = options
         self.between = between
-        self.first_entry_data: Callable[[], bytes] = bytes
+        self.first_entry_data = first_entry_data
         """Returns the payload for the no-op at index 1. It is called if this node is elected with an empty log."""
         self.now = now
         self.out = Actions()
@@ -115,9 +118,9 @@ class RaftState:
         """Refused votes and pre-votes by reason, for metrics only."""
         self.removed = False
         """Whether a voter has reported that this node was removed from the cluster."""
-        self.excluded = False
+        self.excluded = excluded
         """Whether this node's data belongs to another history than the cluster's. It then never campaigns."""
-        self.may_found = True
+        self.may_found = may_found
         """Whether this node may campaign with an empty log, and so begin a history."""
         # Before a restart this node may have acknowledged a leader whose lease is still valid. So with lease reads, act
         # as if that leader had just been heard, and withhold votes for one election timeout.
@@ -186,10 +189,7 @@ class RaftState:
         self.log_growth = 0
         """Roughly the bytes of all entries that this process has applied."""
         self.snapshot_floor = (0, 0)
-        """(entries, bytes): no snapshot is due until this many entries or bytes were applied since the last one.
-
-        The node raises these minimums while snapshots are expensive.
-        """
+        """See :class:`.events.SnapshotFloor`. The node raises it while snapshots are expensive."""
         self.applied_bytes = 0
         """Payload bytes applied since the newest snapshot."""
         if older is not None:

@@ -26,6 +26,7 @@ from .events import (
     Durable,
     EntriesRead,
     Event,
+    HistoryChanged,
     KnownCommitted,
     PeerDown,
     Propose,
@@ -34,6 +35,7 @@ from .events import (
     Receive,
     Refused,
     Role,
+    SnapshotFloor,
     SnapshotNotTaken,
     SnapshotReached,
     SnapshotReceived,
@@ -154,6 +156,8 @@ class Raft(RaftState):
                 commitment.known_committed(self, event)
             case Spare():
                 self.spare_peers = event.peers
+            case HistoryChanged():
+                self.excluded, self.may_found = event.excluded, event.may_found
             case _:
                 self._snapshot_event(event)
 
@@ -165,6 +169,8 @@ class Raft(RaftState):
                 snapshot.snapshot_not_taken(self)
             case TakeSnapshot():
                 snapshot.ask_for_snapshot(self, again=event.again)
+            case SnapshotFloor():
+                self.snapshot_floor = event.entries, event.size_bytes
             case StateWanted():
                 self.state_wanted_from = event.last_index
             case CompactLog():
