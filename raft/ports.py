@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from ..base.errors import StorageError
+from ..base.errors import AcknowledgedLost, StorageError
 
 if TYPE_CHECKING:  # Clients import this module too, and importing the Raft core would slow their start.
     from .core.entry import Entry, Snapshot
@@ -114,6 +114,9 @@ class Transport(Protocol):
     def send(self, to: str, message: Message) -> None:
         """Queue a message without blocking. It is dropped if the peer is disconnected or the queue is full."""
 
+    def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
+        """Disconnect a peer, and give it the error when it reconnects."""
+
 
 class PeerHandler(Protocol):
     """The transport's callbacks, called on the node's loop."""
@@ -124,6 +127,9 @@ class PeerHandler(Protocol):
 
     def peer_down(self, peer: str) -> None:
         """No connection with the peer is left, and its host refuses a new one."""
+
+    def refused_as_removed(self) -> None:
+        """A peer has refused this node, because the node was removed from the cluster."""
 
 
 # -- state machines -----------------------------------------------------------------------------------

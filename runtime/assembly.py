@@ -1,4 +1,4 @@
-"""The only place where the parts of a node are wired together.
+"""Wires together the parts that every node has.
 
 Standalone, embedded and simulated nodes are all :class:`WiredNode` objects. They differ only in their ports.
 """
@@ -57,6 +57,7 @@ from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.level import KnownLevels
 from ..raft.core.messages import NodeReport, Stalled
+from ..raft.core.step import Raft
 from ..raft.node.apply.digests import Mismatch
 from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.budget import WorkQueue
@@ -74,7 +75,6 @@ from .drill.allowing import DrillCalls
 from .drill.permits import Drill
 from .drill.sources import guarded
 from .embedding.applying.endings import Deliveries, MachineResource
-from .embedding.hosts.disk.host import DiskHost
 from .embedding.hosts.interface import Site
 from .embedding.hosts.missing import ProposalGuard
 from .embedding.id_window import IdWindow
@@ -116,6 +116,10 @@ class WiredNode:
 
     replays: ReplayWatch | None = None
     """Only a ``Server`` with the application's machine has one."""
+    raft: Raft
+    levels: FeatureLevels
+    service: ClientService
+    priorities: PriorityWatch
 
     def __init__(self, ports: Ports, settings: Settings, loaded: Loaded | None = None) -> None:
         self.settings = settings
@@ -127,9 +131,6 @@ class WiredNode:
         loaded = loaded or load(ports, settings)
         older = loaded.recovered.older
         self._recover(ports, loaded)
-        self._on_disk = staging.host if staging and isinstance(staging.host, DiskHost) else None
-        if self._on_disk and (inbox := self._on_disk.state.inbox):
-            self.log_store.space.state_space = inbox.space
         self.writer = ports.log_writer(self.log_store)
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
@@ -171,6 +172,7 @@ class WiredNode:
             node_loop=loop,
             machine=self.machine,
             pauses=lambda: self.applier.cluster.pauses,
+            outcomes_awaited=lambda: self.service.is_outcome_awaited() or ports.program_waits(),
             retention=settings.retention,
             foreign_on_end=settings.foreign_on_end,
             require_level=lambda feature, level: self.levels.require(feature, level),
@@ -183,7 +185,6 @@ class WiredNode:
         self.effects.redefine(definitions)
         self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)
-        loop.turn_away = self.transport.turn_away
         # After a restore or a forced recovery, the peers in the file may be the members of the earlier incarnation.
         is_first = directory.incarnation == FIRST_INCARNATION or is_imported(directory.identity.origin)
         alone = is_first and directory.voters == (directory.node_id,)
@@ -228,11 +229,17 @@ class WiredNode:
         self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)
         self._writes = Writes(admits=self._admits, applier=ports.proposals, sources=lambda: self.sources)
-        self.service = self._service(ports)
-        has_machine = self.identity.has_machine
+        address, has_machine = self.transport.client_address, self.identity.has_machine
+        self.handover = TransferCalls(loop, self.effects, address, lambda: self.priorities.successor())
         self._guard = ProposalGuard(self.raft, self.handover, has_machine, self.transport.identities.has_machine)
+        site = Site(loop, directory, self.snapshot_store, ports.runner)
+        verdicts = self.verdicts = (
+            Verdicts(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
+        )
+        self.service = self._service(ports)
         # A proposal can truncate a log, so those who may only append to one must use its own methods.
-        self.gate = Gate(loop, self.service, self.router, self.lease_machine, OPERATE if ports.records else SUBMIT)
+        right = OPERATE if ports.records else SUBMIT
+        self.gate = Gate(loop, self.service, self.router, self.lease_machine, right, ports.access_changed)
         loop.observe(self.levels)
         loop.observe(self.hold)
         loop.observe(instances)
@@ -248,11 +255,8 @@ class WiredNode:
         self.sources: SourceCoordinator = SourceCoordinator(
             sources, directory.cluster_id, self.effects, self.service, loop, self.machine, self._records
         )
-        loop.observe(self.sources)
-        site = Site(loop, directory, self.snapshot_store, ports.runner)
-        verdicts = self.verdicts = (
-            Verdicts(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
-        )
+        for part in (self.sources, *(verdicts.observers if verdicts else ())):
+            loop.observe(part)
         nodes = self._nodes = NodeWatch(loop, self.transport, self._own_facts, settings.stall_after_ns)
         loop.listen(NodeReport, nodes.heard)
         self.priorities = PriorityWatch(
@@ -291,7 +295,6 @@ class WiredNode:
         loop.observe(self.changes)
         if verdicts is not None:
             verdicts.start(older.cluster_entries if older else (), self.machine.take)
-            self.service.append_proposals = verdicts.sequencer.propose
         if self._writes.applier and isinstance(target := self.resources.get(MACHINE), MachineResource):
             calls = self._admits, self.levels.require, self.effects.delivered
             append = (
@@ -387,7 +390,7 @@ class WiredNode:
             history=self.history.status,
             state_machine=self.identity.has_machine,
             machine_version=lambda: self.verdicts.gate.status() if self.verdicts else None,
-            stuck_queries=lambda: self._on_disk.reads.stuck if self._on_disk else [],
+            stuck_queries=lambda: self.staging.host.stuck_queries if self.staging else [],
             short_retention=self.id_window.shortfall,
             links=self._links,
             resources=effects.status,
@@ -404,11 +407,10 @@ class WiredNode:
             addresses=self._addresses,
             tls=self.tls_status,
             disk=self.disk_status,
-            data_bytes=DataSize(self.directory, self._on_disk.state.file_bytes if self._on_disk else dict, loop.now),
+            data_bytes=DataSize(self.directory, self.staging.host.file_bytes if self.staging else dict, loop.now),
             silent_s=lambda peer: self._nodes.silent_s(peer),
             happened=self.events.since,
         )
-        self.handover = TransferCalls(loop, effects, address, lambda: self.priorities.successor())
         reader = ports.runner("reading")
         self.export = BackupCalls(
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
@@ -449,10 +451,10 @@ class WiredNode:
             ScopeCalls(self.leases, quorum),
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),
-            ProposalCalls(loop, ports.proposals, lambda: self._guard, lambda: self.levels.level, address),
+            ProposalCalls(loop, ports.proposals, self._guard, lambda: self.levels.level, address),
             MachineCalls(
                 loop,
-                lambda: self.verdicts,
+                self.verdicts,
                 self.levels,
                 address,
                 self.identity.cluster_id,
@@ -470,6 +472,9 @@ class WiredNode:
             require_level=self.levels.require,
             limits=effects.limits,
             policy=self._writes,
+            append_proposals=self.verdicts.sequencer.propose
+            if self.verdicts
+            else partial(loop.propose, EntryKind.EMBEDDED),
             reads=reads,
             call=self.router.call,
         )
@@ -523,10 +528,7 @@ class WiredNode:
             shortage=shortage,
             is_held=bool(self.hold.hold),
         )
-        if self._on_disk and self._on_disk.reads.is_blocked:
-            checks["queries"] = Check(False, "no query can begin, because too many run on without their callers")
-        if self._on_disk and (refusal := self._on_disk.intake.refusal):
-            checks["disk"] = Check(False, refusal)
+        checks |= self.staging.host.checks() if self.staging else {}
         return checks | self.history.readiness() | self._configuration_checks()
 
     def disk_status(self) -> Disk:
@@ -534,7 +536,7 @@ class WiredNode:
         segments = log.segment - log.first_segment + 1
         times = self.log_store.sync_times
         sync_ms = round(times.typical_s * 1000, 3)
-        shortage = (self._on_disk and self._on_disk.intake.refusal) or self.log_store.space.shortage
+        shortage = (self.staging.host.refusal if self.staging else "") or self.log_store.space.shortage
         counts = log.syncs, log.written_bytes, segments
         return Disk(log.free_bytes, log.low or bool(shortage), log.reserve_held, *counts, sync_ms, times.slow, shortage)
 

@@ -11,7 +11,7 @@ from ..outbox.state.machine import OutboxMachine
 from ..raft.node.apply.machines import Applier, PreparedState
 from ..storage.log.recovery import Recovered, Window
 from ..storage.log.store import FileLogStore
-from ..storage.snapshots.store import FileSnapshotStore, check_log_follows
+from ..storage.snapshots.store import FileSnapshotStore, admit_all, check_log_follows
 from .embedding.hosts.missing import NoApplication
 from .history import refuse_second_cluster
 from .machines import staging_of, state_machines
@@ -40,7 +40,8 @@ def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loa
     refuse_second_cluster(directory)
     if staging := staging_of(ports.machine):
         staging.applier.program.require(directory.identity.machine_version, f"the log in {directory.path}")
-    snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept)
+    admit = staging.host.admit if staging else admit_all
+    snapshot_store = FileSnapshotStore.open(directory, kept=settings.snapshots_kept, admit=admit)
     snapshot = snapshot_store.newest()
     with ports.while_loading():
         log_store, recovered = FileLogStore.open(
@@ -49,6 +50,7 @@ def load(ports: Ports, settings: Settings, undo: ExitStack | None = None) -> Loa
             low_bytes=settings.low_bytes,
             now_ns=ports.clock.monotonic_ns,
             window=Window(options.window_entries, options.window_bytes),
+            state_space=staging.host.state_space if staging else None,
         )
     if undo is not None:
         undo.callback(log_store.close)

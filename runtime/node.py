@@ -45,7 +45,7 @@ from .config.extensions import Extensions
 from .config.listening import Listening
 from .config.reload import Reloader
 from .config.settings import NodeConfiguration, definitions_digest
-from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
+from .config.tls import load_tls, plain_warnings, tls_status
 from .embedding.hosts.disk.defaults import with_short_log
 from .embedding.replays.watch import ReplayWatch
 from .forwarding_watch import ForwardingWatch
@@ -79,10 +79,13 @@ class Server(ConfiguredNode):
         """What a planned stop does after the hand-over. Each step bounds its own time."""
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
-        self.is_removed: Callable[[], bool] = lambda: False
         self._was_dialled = False
         self._withdrawing: asyncio.Task[None] | None = None
-        self.tls = load_tls(configuration)
+        self.tls = load_tls(
+            configuration,
+            lambda certificate: self.gate.is_revoked(certificate.serial),
+            lambda: self.transport.dialled_addresses(),
+        )
         check_on_end(configuration, extensions)
         settings = _settings(configuration, extensions)
         platform = self._platform = extensions.platform
@@ -122,6 +125,8 @@ class Server(ConfiguredNode):
             configuration_status=self._configuration_status,
             configuration_checks=self._further_checks,
             priority=lambda: self.configuration.node.priority,
+            program_waits=extensions.program_waits,
+            access_changed=None if self.tls is None else self.tls.recheck,
             handlers=(self.reloader,),
             machine=extensions.machine,
             proposals=staging.applier if (staging := staging_of(extensions.machine)) else None,
@@ -154,10 +159,6 @@ class Server(ConfiguredNode):
             if self.staging is not None:
                 self.replays = ReplayWatch(self.loop, self.staging, self.directory, self._ports.runner("results"))
                 self.loop.observe(self.replays)
-            if self.tls is not None:
-                self.tls.revoked = lambda certificate: self.gate.is_revoked(certificate.serial)
-                self.tls.hosts = lambda: client_hosts(configuration, self.transport.dialled_addresses())
-                self.gate.on_change = self.tls.recheck
             self.routes = PeerRoutes(self.transport, configuration.node.client, lambda: self.raft.leader)
             self._forwarding = ForwardingWatch(self.raft, self.transport, self.client)
             self.http_port = None
@@ -282,7 +283,7 @@ class Server(ConfiguredNode):
             self.require_running()
         except TransportError as error:
             return checks | {"admitting": Check(False, error.message), "leader": Check(False, "knows no leader")}
-        if self.is_removed():
+        if self.loop.is_removed():
             checks["admitting"] = Check(False, "removed from the cluster; to add it again, give it a new id")
         return checks
 

@@ -10,7 +10,6 @@ from typing import Any, Protocol
 
 from ..api.handlers.records import Answer
 from ..api.status import Check, ConfigurationStatus, Tls
-from ..base.errors import AcknowledgedLost
 from ..outbox.dispatch.calls.runtime import EffectsRuntime
 from ..outbox.dispatch.calls.timeouts import DRAIN_TIMEOUT_NS
 from ..outbox.dispatch.definition import Definition
@@ -48,8 +47,6 @@ class PeerNetwork(Transport, Protocol):
     ) -> None: ...
 
     def sightings(self) -> dict[str, Sighting]: ...
-
-    def turn_away(self, peer: str, error: AcknowledgedLost) -> None: ...
 
     def disconnect(self, why: str, only: str = "") -> None: ...
 
@@ -94,6 +91,10 @@ class Ports:
     """Returns additional checks that must pass for the node to be ready."""
     priority: Callable[[], int] = int
     """The node's ``node.priority``, which a reload may change."""
+    program_waits: Callable[[], bool] = bool
+    """Whether the embedding program waits for a command of its state machine."""
+    access_changed: Callable[[], None] | None = None
+    """Is called after a token or certificate was added or revoked."""
     handlers: tuple[object, ...] = ()
     """Further objects that serve admin methods."""
     core: Callable[..., Raft] = Raft

@@ -47,6 +47,7 @@ class Gate(LoopObserver):
         router: CallRouter,
         leases: CoordinationMachine,
         proposal_right: str,
+        on_change: Callable[[], None] | None,
     ) -> None:
         self.loop = loop
         self.service = service
@@ -55,7 +56,7 @@ class Gate(LoopObserver):
         self.proposal_right = proposal_right
         self.audit = Audit(loop.event_loop)
         self.refusals: Counter[str] = Counter({Unauthenticated.code: 0, PermissionDenied.code: 0})
-        self.on_change: Callable[[], None] | None = None
+        self._on_change = on_change
         """Called after the access state has changed."""
         self._cluster = loop.applier.cluster
         self._changes = self._cluster.changes
@@ -171,8 +172,8 @@ class Gate(LoopObserver):
             self._advance(now)
         if self._changes != self._cluster.changes:
             self._changes = self._cluster.changes
-            if self.on_change is not None:
-                self.loop.soon(self.on_change)
+            if self._on_change is not None:
+                self.loop.soon(self._on_change)
             for key, (principal, revoked) in list(self._watched.items()):
                 if self._has_lapsed(principal):
                     del self._watched[key]

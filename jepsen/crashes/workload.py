@@ -21,7 +21,7 @@ from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk
 from ...storage.log import segments
 from ...storage.log.store import FileLogStore
-from ...storage.snapshots.store import FileSnapshotStore
+from ...storage.snapshots.store import FileSnapshotStore, admit_all
 from .plan import (
     CHUNK_BYTES,
     CLUSTER_ID,
@@ -144,7 +144,7 @@ class Workload:
     def _open(self) -> None:
         self._directory = open_directory(self._disk, self._root, self._entropy)
         self._store, _ = FileLogStore.open(self._directory, segment_bytes=SEGMENT_BYTES, seal_after_s=NEVER_S)
-        self._snapshots = FileSnapshotStore.open(self._directory)
+        self._snapshots = FileSnapshotStore.open(self._directory, admit=admit_all)
         self._sequence = 0
         self._ended: SimpleQueue[int | StorageError] = SimpleQueue()
         begin = self._store.start if self._threaded else self._store.start_stepped

@@ -16,6 +16,7 @@ from ...api.proposals.codec import Codec, checked
 from ...api.proposals.envelope import Envelope, encode_envelope, encode_version
 from ...base.errors import ConfigurationError
 from ...runtime.embedding.applying.program import declared_version
+from ...runtime.embedding.engine import Engine
 from ...runtime.embedding.hosts.memory.reuse import check_methods
 from ...runtime.embedding.machine_codecs import codecs_of
 from ...runtime.embedding.protocols import ContextMachine, DiskStateMachine, StateMachine
@@ -112,7 +113,7 @@ def check_state_machine(
             )
         entries = _entries(first, commands or codecs_of(first)[0], list(examples), earlier or {})
         script = Script(make, entries, state, commands, results, is_on_disk)
-        if is_on_disk and first._on_leader:
+        if isinstance(first, Engine) and first._on_leader:
             script = on_disk.recorded(script, root)
         trace = partial(on_disk.trace if is_on_disk else in_memory.trace, script, root)
         expected = trace()

@@ -50,6 +50,8 @@ class EffectsContext:
     resources: dict[str, ManagedResource] = field(default_factory=dict)
     pauses: Callable[[], Mapping[str, Pause]]
     """Returns the pauses that operators have set, by resource."""
+    outcomes_awaited: Callable[[], bool]
+    """Whether anybody waits for a command to finish."""
     retention: Retention
     on_end: OnEndByEffect = field(default_factory=dict)
     """The ``on_end`` of the newest definitions, also of those that wait. It is replaced, and never mutated."""

@@ -197,7 +197,7 @@ class Dispatcher:
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now, self._context.gate.cleared_ns)
         queue.set_latest_time(self._proposer.latest_time_ns())
-        if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
+        if now < self._paced_until_ns and queue.may_collect > 0 and not self._context.outcomes_awaited():
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
         others = self._managed.executing - self._executing
@@ -472,7 +472,7 @@ class Dispatcher:
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
         if succeeded == len(rows):
             # A success is valid however late it is applied. So collect these rows for ``pump`` to propose.
-            self._outcomes.add(batch, rows, deferred=batch.deferred and not self._proposer.outcomes_awaited())
+            self._outcomes.add(batch, rows, deferred=batch.deferred and not self._context.outcomes_awaited())
         else:
             self._outcomes.propose_now(batch, rows)
         self._running -= 1

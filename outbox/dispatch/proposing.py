@@ -15,8 +15,6 @@ _P = ParamSpec("_P")
 class NodeLoop(Protocol):
     """The methods of ``raft.node.loop.RaftLoop`` that this package needs."""
 
-    outcomes_awaited: Callable[[], bool]
-
     def propose_internal(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
 
     def propose_deferred(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...

@@ -70,9 +70,6 @@ class ClientAnswers(LoopObserver):
         self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
         self._done_waiters: dict[int, list[_DoneWaiter]] = {}
         self._awaited_until = 0
-        self.program_waits: Callable[[], bool] = lambda: False
-        """Whether the embedding program waits for a command of its state machine."""
-        loop.outcomes_awaited = self._is_outcome_awaited
         self._done_expire_at = 0
         self.replayed = 0
         """Repeated submissions of a known command."""
@@ -85,8 +82,8 @@ class ClientAnswers(LoopObserver):
         self._last_open: Connection | None = None
         """The connection that was last found not to be in ``_gone``, which is slow to search."""
 
-    def _is_outcome_awaited(self) -> bool:
-        return bool(self._done_waiters) or self.program_waits() or self._loop.now() < self._awaited_until
+    def is_outcome_awaited(self) -> bool:
+        return bool(self._done_waiters) or self._loop.now() < self._awaited_until
 
     def closed(self, connection: Connection) -> None:
         self._answers.pop(connection, None)

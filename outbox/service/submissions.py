@@ -88,6 +88,7 @@ class ClientService(ClientAnswers):
         require_level: Callable[[str, int], None],
         limits: Callable[[str], Limits | None],
         policy: WritePolicy,
+        append_proposals: Callable[[list[bytes], ProposalSink, list[Key]], None],
         reads: LocalReads,
         call: Callable[[Connection, int, str, dict[str, Any]], None],
     ) -> None:
@@ -112,9 +113,7 @@ class ClientService(ClientAnswers):
         self.receipts: WeakKeyDictionary[Connection, Mapping[str, bytes]] = WeakKeyDictionary()
         """For a relay's connection, the receipts of its commands by operation id. No client can send a receipt."""
         self.draining = False
-        self.append_proposals: Callable[[list[bytes], ProposalSink, list[Key]], None] = partial(
-            loop.propose, EntryKind.EMBEDDED
-        )
+        self._append_proposals = append_proposals
         """A node that runs the application's machine may have to run the proposals first."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
@@ -313,7 +312,7 @@ class ClientService(ClientAnswers):
                 if not checked:
                     self._awaited_until = self._loop.now() + AWAITED_NS
             if keys:
-                self.append_proposals(data, self._proposals, keys)
+                self._append_proposals(data, self._proposals, keys)
         if self._answers:
             self._turn_or_flush()
 

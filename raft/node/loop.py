@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from ...base.errors import AcknowledgedLost, FencepostError, StateDiverged
+from ...base.errors import FencepostError, StateDiverged
 from ...base.logs import get_logger
 from ...base.measures import Seconds
 from ..core.configuration import Change
@@ -85,13 +85,10 @@ class RaftLoop:
         self.snapshots: SnapshotKeeper | None = None
         self.entries: LogReader | None = None
         self.divergence: DivergenceWatch | None = None
-        self.turn_away: Callable[[str, AcknowledgedLost], None] | None = None
-        """Disconnects a peer, and gives it the error when it reconnects."""
         self._listeners: dict[type, list[Callable[[str, Any], None]]] = {
             kind: [] for kind in (Stalled, MachineMessage, NodeReport)
         }
-        self.outcomes_awaited: Callable[[], bool] = lambda: True
-        """Whether any client waits for a command to finish."""
+        self._is_refused_as_removed = False
         self.stopped = False
         self.failed: asyncio.Future[BaseException] = loop.create_future()
         self.event_loop = loop
@@ -128,6 +125,13 @@ class RaftLoop:
 
     def leads_in(self, term: int) -> bool:
         return self.raft.role is Role.LEADER and self.raft.current_term == term
+
+    def is_removed(self) -> bool:
+        """Whether this node's removal is known to be committed. A node that was down then hears of it from a peer."""
+        raft = self.raft
+        if self._is_refused_as_removed or raft.removed:
+            return True
+        return bool(raft.configuration.retired) and raft.node_id in raft.committed_configuration().retired
 
     def term_start_index(self) -> int:
         return self.raft.term_start_index
@@ -249,6 +253,11 @@ class RaftLoop:
     def peer_down(self, peer: str) -> None:
         if peer == self.raft.leader:
             self.feed(PeerDown(self.now(), peer))
+
+    def refused_as_removed(self) -> None:
+        self._is_refused_as_removed = True
+        for observer in self.executor.observers:
+            observer.refused_as_removed()
 
     def propose(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
         """Propose a client's entries. ``sink`` gets their results by ``keys``, one per entry."""

@@ -34,6 +34,10 @@ class LoopObserver(Protocol):
         """The transfer failed, and this node is still the leader."""
         return
 
+    def refused_as_removed(self) -> None:
+        """A peer has refused this node, because the node was removed from the cluster. This comes between turns."""
+        return
+
     def before_turn_ends(self, now: int) -> None:
         """Follows any of the calls above, and ``RaftLoop.wake``. A busy node may leave it out of other turns."""
         return

@@ -8,7 +8,6 @@ snapshot of the resulting state. Only then report roles, transfers, configuratio
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from typing import Any, Protocol
 
 from ...base.errors import AcknowledgedLost
@@ -45,7 +44,6 @@ class Host(LoopHandle, Protocol):
     transport: Transport | None
     snapshots: SnapshotKeeper | None
     entries: LogReader | None
-    turn_away: Callable[[str, AcknowledgedLost], None] | None
 
 
 class StepExecutor:
@@ -226,8 +224,8 @@ class StepExecutor:
             may_match=lost.may_match,
             term=raft.current_term,
         )
-        if self._host.turn_away is not None:
-            self._host.turn_away(
+        if self._host.transport is not None:
+            self._host.transport.turn_away(
                 peer,
                 AcknowledgedLost(
                     f"node {peer} acknowledged the entries up to {lost.acknowledged} to {raft.node_id}, the leader of "

@@ -350,7 +350,6 @@ class Outbox(OutboxResources):
             raise ConfigurationError("the outbox belongs to another node", next_step="create one for each node")
         self._submitter = submitter
         self._owner_loop = OwnerLoop()
-        submitter.awaited.decode = self._decode_result
 
     def _decode_result(self, command: CommandRecord) -> Any:
         effect = self._effects.get(command.resource, {}).get(command.effect)

@@ -126,10 +126,10 @@ def _loopback_names(certificate: Path) -> list[str]:
 def _check_reused(node: str, paths: Mapping[str, Path], host: str) -> None:
     """Raises :class:`TlsFailed` unless the node could start with this certificate, and clients would accept it."""
     from ...transport.tls.contexts import Files
-    from ...transport.tls.node import NodeTls
+    from ...transport.tls.node import NodeTls, never_revoked
 
     try:
-        tls = NodeTls(node, Files(**paths))
+        tls = NodeTls(node, Files(**paths), revoked=never_revoked)
     except TlsFailed as error:
         message = f"{paths['cert']} exists, but {node} cannot use it: {error.message}; nothing was written"
         raise TlsFailed(message, next_step="delete it and its key to get a new one") from error

@@ -66,6 +66,8 @@ class Extensions:
     """The state machine that applies proposals; None for the default, which keeps no state."""
     records: Answer | None = None
     """Answers the requests of clients, if that machine is a ``Log``."""
+    program_waits: Callable[[], bool] = bool
+    """Whether the program waits for a command that this machine has enqueued."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
     revisions: Mapping[str, int] = field(default_factory=dict)
     """By resource, a number that rises when the program changes its definition."""
@@ -80,6 +82,8 @@ class Extensions:
     """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""
     waits_for_threads: bool = False
     """Whether the process cannot exit while a plain handler runs. Our own processes force their exit."""
+    reconfigured: Callable[[NodeConfiguration, NodeConfiguration], None] = lambda before, after: None
+    """Is called after each reload."""
     platform: Platform = field(default_factory=Platform)
 
     def with_sources(self, configuration: NodeConfiguration) -> NodeConfiguration:

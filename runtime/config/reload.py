@@ -77,7 +77,6 @@ class Reloader:
         self._secret_errors: dict[str, str] = {}
         self._needs_restart: list[str] = []
         self._error = ""
-        self.on_change: Callable[[NodeConfiguration, NodeConfiguration], None] = lambda before, after: None
 
     async def start(self) -> None:
         if self._node.configuration.resources:
@@ -269,7 +268,7 @@ class Reloader:
         before, node.configuration = node.configuration, change.configuration
         settings = replace(node.settings, peers=change.configuration.peers, definitions_digest=change.digest)
         node.reconfigure(settings, change.definitions, change.sources)
-        self.on_change(before, change.configuration)
+        self._extensions.reconfigured(before, change.configuration)
 
     def _forget_findings(self, parts: list[str]) -> None:
         """Drop earlier warnings about the resources and sources in ``parts``, which have passed a check or are gone."""

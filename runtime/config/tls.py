@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,11 +11,13 @@ from ...transport.address import dialable, host_of, is_loopback
 from .settings import NodeConfiguration
 
 if TYPE_CHECKING:
-    from ...transport.tls.node import NodeTls
+    from ...transport.tls.node import NodeTls, Revoked
 
 
-def load_tls(configuration: NodeConfiguration) -> NodeTls | None:
-    """Raises :class:`TlsFailed`."""
+def load_tls(
+    configuration: NodeConfiguration, revoked: Revoked, dialled: Callable[[], Iterable[str]] = tuple
+) -> NodeTls | None:
+    """``dialled`` is as in :func:`client_hosts`. Raises :class:`TlsFailed`."""
     from ...transport.tls.contexts import Files
     from ...transport.tls.node import NodeTls
 
@@ -23,9 +25,14 @@ def load_tls(configuration: NodeConfiguration) -> NodeTls | None:
     if not tls.enabled:
         return None
     files = Files(*(Path(each).absolute() for each in (tls.ca, tls.cert, tls.key)))
-    loaded = NodeTls(configuration.node.id, files, min_version=tls.min_version, allow_plain=tls.allow_plain)
-    loaded.hosts = lambda: client_hosts(configuration)
-    return loaded
+    return NodeTls(
+        configuration.node.id,
+        files,
+        revoked=revoked,
+        hosts=lambda: client_hosts(configuration, dialled()),
+        min_version=tls.min_version,
+        allow_plain=tls.allow_plain,
+    )
 
 
 def client_hosts(configuration: NodeConfiguration, dialled: Iterable[str] = ()) -> set[str]:

@@ -33,10 +33,11 @@ from ..process.starting import Patience
 from .applying.applier import ProposalApplier
 from .applying.program import Policy
 from .calls.durations import optional_seconds
+from .calls.enqueued_commands import untyped_result
 from .calls.following import follow
 from .calls.owner_loop import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .hosts.disk.host import DiskHost
-from .hosts.disk.state import DiskState
+from .hosts.disk.state import DiskApplier, DiskState
 from .hosts.interface import MachineHost, no_query
 from .hosts.memory.host import MemoryHost
 from .hosts.memory.last_snapshot import LastSnapshot
@@ -144,7 +145,7 @@ class Node(Generic[C, R]):
             self._fields = fields_of(self._commands)
             policy = Policy(on_error, skip_entries, hold_version, self._retention)
             if isinstance(machine, DiskStateMachine):
-                applier = ProposalApplier(machine, self._commands, self._results, policy)
+                applier = DiskApplier(machine, self._commands, self._results, policy)
                 self._host = DiskHost(DiskState(machine, applier))
             else:
                 self._host = MemoryHost(
@@ -199,6 +200,7 @@ class Node(Generic[C, R]):
         extensions = Extensions(
             machine=Staging(self._host) if self._host else None,
             records=None if self._log is None else self._log._answer_client,
+            program_waits=lambda: self._running_node is not None and self._started.submissions.awaited.has_waiters(),
             lease_reads=self._lease_reads,
             platform=self._platform,
             runtime=self._runtime,
@@ -220,7 +222,8 @@ class Node(Generic[C, R]):
                     in_memory.reads_at_once = self._use.saved is not None and self._use.saved.needs_loop
                     if in_memory.program.abandons:
                         self._initial_state()
-                make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S)
+                decode = untyped_result if outbox is None else outbox._decode_result
+                make = partial(RunningNode.open, configuration, extensions, self._host, TIMEOUT_S, decode)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
                 self._before_start(running)
                 if in_memory and self._use:

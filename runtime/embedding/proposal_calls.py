@@ -21,7 +21,7 @@ from .hosts.missing import ProposalGuard
 class ProposalCalls:
     loop: RaftLoop
     applier: ProposalApplier[Any, Any] | None
-    guard: Callable[[], ProposalGuard]
+    guard: ProposalGuard
     level: Callable[[], int]
     leader_address: Callable[[str], str]
 
@@ -29,7 +29,7 @@ class ProposalCalls:
     def rules(self, request: GetProposalRules, reply: Reply[ProposalRules]) -> None:
         require_leader(self.loop, self.leader_address)
         if self.applier is None:
-            if self.guard().hands_over():
+            if self.guard.hands_over():
                 raise NotLeader("this node lacks the state machine, and hands over to one that has it")
             return reply(ProposalRules(has_machine=False), None)
         program = self.applier.program

@@ -108,13 +108,6 @@ class DiskStateMachine(ABC, Generic[C_contra, R_co]):
     """
 
     _disk_errors: tuple[type[Exception], ...] = (StorageError, OSError)
-    _undoes = False
-    """Whether a proposal that raises leaves the batch as it was."""
-    _compares = False
-    """Whether the machine has ``_written``, ``_scan`` and ``_notice_edit``, as ``SqliteMachine`` does."""
-    _library = ""
-    _on_leader = False
-    """Whether the program asks that only the leader runs it. That needs ``_recording`` and ``_replay``."""
 
     @abstractmethod
     def open(self) -> Iterable[bytes]:

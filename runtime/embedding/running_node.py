@@ -18,7 +18,7 @@ from ..connection import LocalConnection
 from ..node import Server
 from ..process.starting import Patience
 from .applying.applier import ProposalApplier
-from .calls.enqueued_commands import Awaited
+from .calls.enqueued_commands import Awaited, Decode
 from .calls.reading import Reads
 from .calls.submitting import Submissions
 from .calls.wakeups import Watch
@@ -42,6 +42,7 @@ class RunningNode:
         extensions: Extensions,
         host: MachineHost | None,
         timeout_s: float,
+        decode: Decode,
     ) -> RunningNode:
         """Open the data directory and read the log. Raises the same errors as :class:`Server`."""
         reset_signals_in_children()
@@ -60,20 +61,19 @@ class RunningNode:
             raise
         if host is not None:
             _HOSTS[directory] = host
-        return cls(server, host.applier if host else None, timeout_s)
+        return cls(server, host.applier if host else None, timeout_s, decode)
 
-    def __init__(self, server: Server, machine: ProposalApplier[Any, Any] | None, timeout_s: float) -> None:
+    def __init__(
+        self, server: Server, machine: ProposalApplier[Any, Any] | None, timeout_s: float, decode: Decode
+    ) -> None:
         event_loop = asyncio.get_running_loop()
         self.server = server
         self.watch = Watch(self.server.loop, self.server.directory.incarnation, machine)
         self.server.loop.observe(self.watch)
-        self.server.transport.on_removed = self.watch.note_removal
-        self.server.is_removed = lambda: self.watch.removed
         self.connection = LocalConnection(self.server.service, event_loop)
-        awaited = Awaited(server.loop, server.machine, self._catch_up, timeout_s)
+        awaited = Awaited(server.loop, server.machine, self._catch_up, timeout_s, decode)
         if machine is not None:
             server.loop.observe(awaited)
-            server.service.program_waits = awaited.has_waiters
             server.changes.listeners.append(awaited.commands_changed)
         self.submissions = Submissions(self.server, self.connection, event_loop, awaited, timeout_s=timeout_s)
         self.reads = Reads(self, timeout_s)

@@ -19,7 +19,6 @@ from ...outbox.service.admission import UNDEFINED
 from ...outbox.status import HealthState, ResourceStatus
 from ...raft.core.events import Role
 from ..assembly import VERSION, WiredNode
-from ..embedding.hosts.disk.host import DiskHost
 from ..process.logs import dropped_lines
 
 ELSEWHERE = "(elsewhere)"
@@ -150,11 +149,10 @@ def _machine_work(out: _Scrape, node: WiredNode) -> None:
     reads.add(measures.reads)
     if (window_s := node.id_window.seconds()) is not None:
         window.add(window_s)
-    if isinstance(host, DiskHost):
-        interrupted.add(host.reads.interrupted)
-        stuck.add(len(host.reads.stuck))
-        for name, size in host.state.file_bytes().items():
-            sizes.add(size, file=name)
+    for name, count in host.query_counts().items():
+        {"interrupted": interrupted, "stuck": stuck}[name].add(count)
+    for name, size in host.file_bytes().items():
+        sizes.add(size, file=name)
 
 
 def _peers(out: _Scrape, node: WiredNode) -> None:

@@ -47,14 +47,15 @@ async def run_node(
     handle_signal(signal.SIGHUP, hung_up.set)
     _provide_descriptors(configuration)
     # Run effects on the same type of event loop as the node's, because loop overhead dominates the cost of a call.
-    extensions = Extensions(runtime=lambda loop, last: LoopRuntime(loop, last=last, new_loop=type(loop)))
+    extensions = Extensions(
+        runtime=lambda loop, last: LoopRuntime(loop, last=last, new_loop=type(loop)), reconfigured=_reconfigure_process
+    )
     async with AsyncExitStack() as stack:
         systemd = stack.enter_context(closing(Notifier(os.environ)))
         try:
             make = partial(Server, configuration, extensions=extensions, while_loading=without_collections)
             node = await patience.retry(make, secrets_of=configuration)
             stack.push_async_callback(node.close)
-            node.reloader.on_change = _reconfigure_process
             # Tune the garbage collector before serving. That takes a second with a million commands in memory.
             settle_process()
             await node.start(patience)

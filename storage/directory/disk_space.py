@@ -32,17 +32,29 @@ class StateSpace(NamedTuple):
     """What the machine's temporary files can take of that file system."""
 
 
+MeasureState = Callable[[], StateSpace | None]
+"""It returns None until the machine is started, and may raise :class:`OSError`."""
+
+
 class DiskSpace:
     """Used by the writer thread. Any thread may read the latest measurement."""
 
     def __init__(
-        self, disk: Disk, directory: Path, reserve: Reserve, spare: Spare, *, low_bytes: int, spare_bytes: int
+        self,
+        disk: Disk,
+        directory: Path,
+        reserve: Reserve,
+        spare: Spare,
+        *,
+        low_bytes: int,
+        spare_bytes: int,
+        state_space: MeasureState | None,
     ) -> None:
         """Space is low below ``low_bytes``. ``spare_bytes`` is the size of a spare segment.
 
         Space is also low if a copy of a machine on disk and its temporary files would leave less than that.
         """
-        self.state_space: Callable[[], StateSpace] | None = None
+        self._state_space = state_space
         self.shortage = ""
         """What the machine's files lack, while the log's own space is not low."""
         self.free_bytes = 0
@@ -62,7 +74,7 @@ class DiskSpace:
 
     def wrote(self, size: int) -> None:
         """Count ``size`` bytes written to the log. Raises StorageError, but not StorageFull."""
-        self._written += max(size, MEASURE_EVERY_BYTES // MEASURE_STATE_EVERY_WRITES) if self.state_space else size
+        self._written += max(size, MEASURE_EVERY_BYTES // MEASURE_STATE_EVERY_WRITES) if self._state_space else size
         if self._written >= MEASURE_EVERY_BYTES:
             self.measure()
 
@@ -74,7 +86,7 @@ class DiskSpace:
         self._written = 0
         try:
             self.free_bytes = free = self._disk.free_bytes(self._directory)
-            state = self.state_space() if self.state_space and self._low_bytes else None
+            state = self._state_space() if self._state_space and self._low_bytes else None
         except OSError:
             # Keep writing even if the file system cannot report its free space.
             return

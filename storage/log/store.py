@@ -23,7 +23,7 @@ from ...base.logs import get_logger
 from ...raft.core.entry import Entry
 from ...raft.core.events import Persist
 from ...raft.ports import Erasure
-from ..directory.disk_space import DEFAULT_LOW_BYTES, DiskSpace
+from ..directory.disk_space import DEFAULT_LOW_BYTES, DiskSpace, MeasureState
 from ..directory.identity import DataDirectory
 from ..disk import Disk
 from ..failures import disk_failure
@@ -135,6 +135,7 @@ class FileLogStore:
         window: Window = ALL,
         low_bytes: int = DEFAULT_LOW_BYTES,
         now_ns: Callable[[], int] = time.monotonic_ns,
+        state_space: MeasureState | None = None,
     ) -> tuple[FileLogStore, Recovered]:
         """Recover the log of an open data directory and make it ready for appending.
 
@@ -162,7 +163,15 @@ class FileLogStore:
             segment_bytes=segment_bytes,
             entropy=directory.entropy,
             spare=spare,
-            space=DiskSpace(disk, log_path, directory.reserve, spare, low_bytes=low_bytes, spare_bytes=segment_bytes),
+            space=DiskSpace(
+                disk,
+                log_path,
+                directory.reserve,
+                spare,
+                low_bytes=low_bytes,
+                spare_bytes=segment_bytes,
+                state_space=state_space,
+            ),
         )
         reader = EntryReader(disk, log_path, loaded.entry_index)
         store = cls(tail, loaded.tracker, loaded.entry_index, reader, seal_after_s, SyncTimes(now_ns))

@@ -44,6 +44,18 @@ WRITING = "writing" + TEMPORARY
 RECEIVING = "receiving" + TEMPORARY
 
 
+Admit = Callable[[int], Diversion | None]
+"""Is called before a snapshot is received, with the bytes that it will add. It may raise StorageFull."""
+
+
+def admit_all(size: int) -> None:
+    """Store all of each received snapshot here, without a look at the free space."""
+
+
+def _admit_none(size: int) -> None:
+    raise AssertionError("a store that receives snapshots must be opened with admit")
+
+
 class FileSnapshotStore:
     """A :class:`~fencepost.raft.ports.SnapshotStore` in a data directory. Only ``newest`` and ``body`` are
     thread-safe.
@@ -53,7 +65,7 @@ class FileSnapshotStore:
     """
 
     def __init__(
-        self, disk: Disk, folder: Path, owner: Owner, newest: SnapshotFile | None, *, kept: int = KEPT
+        self, disk: Disk, folder: Path, owner: Owner, newest: SnapshotFile | None, *, kept: int, admit: Admit
     ) -> None:
         if kept < KEPT:
             raise ValueError(f"{kept} snapshots kept, but sending one requires {KEPT}")
@@ -67,11 +79,10 @@ class FileSnapshotStore:
         self._volumes = VolumeFiles(disk, folder, () if newest is None else newest.volumes)
         self._receiving: SnapshotReceiver | None = None
         self._failure: StorageError | None = None
-        self.admit: Callable[[int], Diversion | None] = lambda size: None
-        """Called before a snapshot is received, with the bytes that it will add. It may raise StorageFull."""
+        self._admit = admit
 
     @classmethod
-    def open(cls, directory: DataDirectory, *, kept: int = KEPT) -> FileSnapshotStore:
+    def open(cls, directory: DataDirectory, *, kept: int = KEPT, admit: Admit = _admit_none) -> FileSnapshotStore:
         """Find and verify the newest snapshot of an open data directory. ``kept`` is how many to retain.
 
         Temporary files left by a crash are deleted. Raises StorageCorrupt if the newest snapshot is corrupt,
@@ -90,7 +101,7 @@ class FileSnapshotStore:
         newest = find_newest(disk, folder, owner)
         if newest is not None:
             verify(disk, newest)
-        return cls(disk, folder, owner, newest, kept=kept)
+        return cls(disk, folder, owner, newest, kept=kept, admit=admit)
 
     # -- the port -----------------------------------------------------------------------------------
 
@@ -155,7 +166,7 @@ class FileSnapshotStore:
         if offset == 0:
             self._forget_receiving()
             shared = sum(name.size for name in self._newest.volumes) if self._newest else 0
-            diversion = self.admit(max(snapshot.size_bytes - shared, 0))
+            diversion = self._admit(max(snapshot.size_bytes - shared, 0))
             self._receiving = SnapshotReceiver(self._begin(RECEIVING, snapshot), self._volumes, diversion)
         receiver = self._receiving
         if receiver is None or receiver.draft.label != snapshot:

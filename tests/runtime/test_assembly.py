@@ -1,4 +1,4 @@
-"""Nodes are wired in runtime/assembly.py and nowhere else."""
+"""The parts that every node has are wired in runtime/assembly.py and nowhere else."""
 
 import ast
 from pathlib import Path

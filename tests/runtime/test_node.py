@@ -161,6 +161,7 @@ async def test_a_node_joins_from_a_snapshot_and_the_logs_membership_overrides_th
                 await eventually_async(lambda: all("n4" not in cluster.nodes[name].transport.links() for name in first))
                 rafts = [cluster.nodes[name].loop.raft for name in first]
                 await eventually_async(lambda: {raft.committed_configuration().retired for raft in rafts} == {("n4",)})
+                await eventually_async(lambda: "removed" in cluster.nodes["n4"].readiness({})["admitting"].detail)
                 assert not (await client.submit(credit("without"))).replayed
 
 

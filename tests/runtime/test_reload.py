@@ -18,6 +18,7 @@ from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.secret_files import file_contents
 from fencepost.runtime.config import reload
 from fencepost.runtime.config.cluster_files import client_address, node_tables
+from fencepost.runtime.config.extensions import Extensions
 from fencepost.runtime.config.file import load
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.transport.client.api import Client
@@ -64,9 +65,11 @@ class Alone:
         (self.folder / "n1.toml").write_text(self.own)
         (self.folder / "shared.toml").write_text(definitions)
 
-    async def start(self, definitions: str, *, lead: bool = True, overrides=()) -> None:
+    async def start(self, definitions: str, *, lead: bool = True, overrides=(), extensions=None) -> None:
         self.write(definitions)
-        self.node = await start(load(self.folder / "n1.toml", overrides=overrides), campaign=lead)
+        self.node = await start(
+            load(self.folder / "n1.toml", overrides=overrides), campaign=lead, extensions=extensions
+        )
 
     async def reload(self, definitions: str, **options):
         self.write(definitions)
@@ -255,8 +258,8 @@ async def test_a_secret_file_is_not_used_while_it_is_being_written(alone, monkey
         '[resources.api]\nkind = "http"\nurl = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
         'effects.run.path = "/charges"\n',
         lead=False,
+        extensions=Extensions(reconfigured=lambda before, after: applied.append(token.read_text())),
     )
-    alone.node.reloader.on_change = lambda before, after: applied.append(token.read_text())
     async with alone.node.reloader._lock:  # No look at the file is in progress.
         token.write_text("ne")
         monkeypatch.setattr(reload, "file_contents", read_while_writing)

@@ -33,7 +33,7 @@ def node_file(tmp_path):
     ],
 )
 def test_the_certificate_must_list_the_host_that_clients_are_sent_to(node_file, overrides, missing):
-    tls = load_tls(load(node_file, overrides=overrides))
+    tls = load_tls(load(node_file, overrides=overrides), revoked=lambda certificate: False)
     expected = [f"fencepost cert renew n1 --host {missing}"] if missing else []
     assert [each.rpartition("; ")[2] for each in tls.status().warnings] == expected
     with capture_logs() as logs:

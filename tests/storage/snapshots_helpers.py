@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fencepost.jepsen.sim.files.disk import SimDisk
-from fencepost.storage.snapshots.store import FileSnapshotStore
+from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
 
 from .world import open_directory
 
@@ -11,6 +11,6 @@ from .world import open_directory
 def open_store(disk: SimDisk) -> FileSnapshotStore:
     directory = open_directory(disk)
     try:
-        return FileSnapshotStore.open(directory)
+        return FileSnapshotStore.open(directory, admit=admit_all)
     finally:
         directory.close()

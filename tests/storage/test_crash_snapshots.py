@@ -20,7 +20,7 @@ from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore
-from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
+from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all, check_log_follows
 
 from .crashes import CrashState, crash_at_every_step
 from .world import ROOT, Log, entries, label, label_of, open_directory, open_log
@@ -60,7 +60,7 @@ class Follower:
         self.chance = chance
         self.known = known
         self.log: Log = open_log(disk, segment_bytes=SEGMENT_BYTES, stepped=True)
-        self.store = FileSnapshotStore.open(self.log.directory)
+        self.store = FileSnapshotStore.open(self.log.directory, admit=admit_all)
         found = self.log.recovered
         check_log_follows(self.log.directory.snapshots_path, self.store.newest(), found)
         self.term = found.hard_state.term

@@ -7,7 +7,7 @@ from fencepost import Credentials
 from fencepost.runtime.config.certificates import Authority
 from fencepost.runtime.config.cluster_files import replace_files, write_new
 from fencepost.transport.tls.contexts import Files
-from fencepost.transport.tls.node import NodeTls
+from fencepost.transport.tls.node import NodeTls, never_revoked
 
 
 class Pki:
@@ -19,8 +19,8 @@ class Pki:
         replace_files(Authority.open(self.folder).issue(name, [role], [host], days))
         return Files(self.ca, self.folder / f"{name}.crt", self.folder / f"{name}.key")
 
-    def node(self, name="n1", **options):
-        return NodeTls(name, self.issue(name), **options)
+    def node(self, name="n1", revoked=never_revoked, **options):
+        return NodeTls(name, self.issue(name), revoked=revoked, **options)
 
     def client(self, name="shop", role="submit", ca=None, days=365):
         files = self.issue(name, role, days=days)

@@ -39,6 +39,9 @@ class Recorder:
         self.unreachable_peers.append(peer)
         self.changes.notify()
 
+    def refused_as_removed(self) -> None:
+        pass
+
     def peer_down(self, peer: str) -> None:
         self.down_peers.append(peer)
         self.changes.notify()

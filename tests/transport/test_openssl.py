@@ -12,7 +12,7 @@ from fencepost.runtime.config.certificates import Authority
 from fencepost.runtime.config.cluster_files import replace_files
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.key_exchange import leads_to_a_curve
-from fencepost.transport.tls.node import NodeTls
+from fencepost.transport.tls.node import NodeTls, never_revoked
 
 from .certificates import Pki, client_hello
 from .tls_helpers import TlsNode
@@ -50,7 +50,7 @@ def issue(tmp_path, monkeypatch):
 @pytest.mark.parametrize("key", [P384, "-newkey ed25519", "-newkey rsa:2048"])
 async def test_chains_verify_against_their_root_with_any_key_and_serial_number(issue, key):
     files = issue("n1", f"{key} {NODE} -set_serial -10")._replace(ca="root.crt")
-    async with TlsNode(NodeTls("n1", files)) as node:
+    async with TlsNode(NodeTls("n1", files, revoked=never_revoked)) as node:
         await node.ask(Credentials(**files._asdict()))
     assert node.seen[0][0].serial == parse_serial("0xa")
 
@@ -58,7 +58,7 @@ async def test_chains_verify_against_their_root_with_any_key_and_serial_number(i
 async def test_intermediate_ca_can_issue_certificates_and_trusting_it_does_not_trust_its_root(issue, tmp_path):
     outsider = issue("outsider", f"{P384} {NODE}", by="root")
     replace_files(Authority.open(tmp_path).issue("shop", ["read"]))
-    async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"))) as node:
+    async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"), revoked=never_revoked)) as node:
         await node.ask(Credentials(ca="ca.crt", cert="shop.crt", key="shop.key"))
         with pytest.raises(TlsFailed, match="rejected our certificate"):
             await node.ask(Credentials(**outsider._asdict()))
@@ -72,7 +72,7 @@ async def test_key_exchange_accepts_elliptic_curves_but_not_finite_field_groups(
         "-groups ffdhe2048:P-256": "Key: ECDH, prime256v1",
         "-groups ffdhe2048": "handshake failure",
     }
-    async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"), min_version="1.2")) as node:
+    async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"), revoked=never_revoked, min_version="1.2")) as node:
         for options, result in expected.items():
             assert result in await asyncio.to_thread(openssl, f"s_client -brief -connect {node.address} {options}")
 
@@ -86,5 +86,5 @@ def test_an_intermediate_that_expires_first_is_warned_about(issue):
     issue("ca", AUTHORITY + "03 -days 5", by="root")
     files = issue("n1", f"{P384} {NODE} -days 90")._replace(ca="root.crt")
     expected = "the authority 'ca' expires in 5.0 days; replace it"
-    assert expected in NodeTls("n1", files).status().warnings
+    assert expected in NodeTls("n1", files, revoked=never_revoked).status().warnings
     assert expected in Credentials(**files._asdict()).expiry_warnings()

@@ -18,7 +18,7 @@ from fencepost.transport.address import is_loopback, parse_address
 from fencepost.transport.http.port import HttpPort
 from fencepost.transport.server import HANDSHAKES_MAX
 from fencepost.transport.tls.credentials import NodeCredentials
-from fencepost.transport.tls.node import NodeTls
+from fencepost.transport.tls.node import NodeTls, never_revoked
 from fencepost.transport.tls.server import BURST_S, HANDSHAKE_BYTES_MAX, HandshakeQueue
 from fencepost.transport.wire.handshake import hello_of_client
 
@@ -89,7 +89,7 @@ async def test_each_mistake_of_a_client_is_named(pki, foreign):
 
 
 async def test_a_token_goes_to_no_server_that_fails_verification(pki):
-    wrong_host = NodeTls("n1", pki.issue("n1", host="elsewhere.invalid"))
+    wrong_host = NodeTls("n1", pki.issue("n1", host="elsewhere.invalid"), revoked=never_revoked)
     for tls, cause in ((wrong_host, "not valid for this host"), (None, "does not use TLS")):
         async with TlsNode(tls) as node:
             with pytest.raises(TlsFailed, match=cause):
@@ -165,10 +165,11 @@ async def test_a_peer_needs_the_certificate_of_its_node_id(pki, stack):
 
 
 async def test_a_revoked_peer_is_disconnected_and_refused(pki, stack):
-    tls, n2 = pki.node(), pki.client("n2", "peer")
+    revoked = set()
+    tls, n2 = pki.node(revoked=lambda certificate: certificate.name in revoked), pki.client("n2", "peer")
     address = await peer_port(stack, tls)
     link = await greet(address, n2, "n2")
-    tls.revoked = lambda certificate: certificate.name == "n2"
+    revoked.add("n2")
     tls.recheck()
     await until(link.over.done, "disconnected")
     with pytest.raises(TlsFailed, match="revoked"):
@@ -201,7 +202,7 @@ def test_a_node_does_not_start_with_unusable_certificate_files(pki, foreign):
     }
     for cause, files in unusable.items():
         with pytest.raises(TlsFailed, match=cause):
-            NodeTls("n1", files)
+            NodeTls("n1", files, revoked=never_revoked)
 
 
 async def test_half_replaced_files_leave_the_previous_certificate_in_use(pki):

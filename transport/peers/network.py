@@ -91,8 +91,6 @@ class PeerTransport:
         self._resolver = resolver if resolver is not None else ThreadResolver()
         self._limits = limits = limits if limits is not None else PeerLimits()
         self._on_failure = on_failure
-        self.on_removed: Callable[[], None] = lambda: None
-        """Called when a peer refuses this node because it was removed from the cluster."""
         self._port: Port = Port(
             listen,
             "peer",
@@ -339,7 +337,7 @@ class PeerTransport:
             # This node is too old, or has lost state that others rely on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
         elif isinstance(error, NotAMember):
-            self.on_removed()
+            self.handler.refused_as_removed()
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
         """Disconnect a peer, and refuse only its next handshake with ``error``, which makes the peer stop."""

@@ -39,6 +39,14 @@ class _Loaded(NamedTuple):
     """Whether the certificate is valid for each host that has been checked."""
 
 
+Revoked = Callable[[Certificate], bool]
+
+
+def never_revoked(certificate: Certificate) -> bool:
+    """For a check of the files alone, without a node's log."""
+    return False
+
+
 class NodeTls:
     """A node's TLS state, used for all its ports and for connections to other nodes. Raises :class:`TlsFailed`."""
 
@@ -47,23 +55,26 @@ class NodeTls:
         node_id: str,
         files: Files,
         *,
+        revoked: Revoked,
+        hosts: Callable[[], Collection[str]] = tuple,
         min_version: str = "1.3",
         allow_plain: bool = False,
         now_s: Callable[[], float] = time.time,
     ) -> None:
+        """The constructor does not call ``revoked``, because a node loads its certificate before it reads its log."""
         self._node_id = node_id
         self._files = files
         self._min_version = min_version
         self._now_s = now_s
         self.allow_plain = allow_plain
-        self.revoked: Callable[[Certificate], bool] = lambda certificate: False
-        self.hosts: Callable[[], Collection[str]] = tuple
+        self.revoked = revoked
+        self.hosts = hosts
         """The hosts to which clients are redirected when this node leads."""
         self.sessions: WeakSet[TlsLayer] = WeakSet()
         self.plain: set[TlsLayer] = set()
         """Connections that were accepted without TLS."""
         self._stamp = files.stamp()
-        self._loaded, self._loaded_s = self._load(), now_s()
+        self._loaded, self._loaded_s = self._load(never_revoked), now_s()
         self._reload_error = ""
         self._warned: dict[str, float] = {}
         """When each kind of warning was last logged."""
@@ -94,6 +105,9 @@ class NodeTls:
 
     def check_node(self, certificate: Certificate | None, node_id: str) -> None:
         """Raises :class:`TlsFailed` unless the certificate is that of ``node_id`` or, if that is empty, of any node."""
+        self._check_node(certificate, node_id, self.revoked)
+
+    def _check_node(self, certificate: Certificate | None, node_id: str, revoked: Revoked) -> None:
         next_step = f"fencepost cert issue {node_id[:64] or 'NODE'} --role peer --host HOST"
         if certificate is None:
             raise TlsFailed("a peer must present a certificate", next_step=next_step)
@@ -107,12 +121,12 @@ class NodeTls:
                 f"the certificate belongs to node {certificate.name!r}, not to {node_id[:64]!r}",
                 next_step="its common name must be the node id; check tls.cert, node.id and the peer addresses",
             )
-        if self.revoked(certificate):
+        if revoked(certificate):
             raise TlsFailed(
                 f"the certificate of {certificate.name!r} is revoked", next_step="fencepost cert renew NODE"
             )
 
-    def _load(self) -> _Loaded:
+    def _load(self, revoked: Revoked) -> _Loaded:
         files = self._files
         assert files.cert is not None
         server, single_curve = (files.context(server=True, min_version=self._min_version) for _ in range(2))
@@ -123,7 +137,7 @@ class NodeTls:
             certificate = handshake_in_memory(server, client)
         except ssl.SSLError as error:
             raise explain(error, f"the certificate {files.cert}") from error
-        self.check_node(certificate, self._node_id)
+        self._check_node(certificate, self._node_id, revoked)
         return _Loaded(server, single_curve, client, host_checker, certificate, authorities_of(files), {})
 
     def start(self) -> None:
@@ -163,7 +177,7 @@ class NodeTls:
         if stamp == self._stamp and not self._reload_error:
             return
         try:
-            loaded = await asyncio.to_thread(self._load)
+            loaded = await asyncio.to_thread(self._load, self.revoked)
         except TlsFailed as error:
             if error.message != self._reload_error:
                 _LOG.warning("certificates_not_reloaded", reason=error.message, next_step=error.next_step)

@@ -128,7 +128,7 @@ def check_config(
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
         raise invalid(path, problems)
-    warnings += tls_status(configuration, load_tls(configuration)).warnings
+    warnings += tls_status(configuration, load_tls(configuration, revoked=lambda certificate: False)).warnings
     listening = Listening(configuration, lambda: configuration.peers, None)
     run_async(listening.rehearse)
     warnings += listening.problems().values()

@@ -17,9 +17,10 @@ from typing import Any, Self, TypeVar
 from ....api.proposals.envelope import decode_recorded
 from ....base.errors import ConfigurationError
 from ....raft.core.options import Options
-from ....runtime.embedding.applying.applier import Orders, ProposalApplier, own_bytes
+from ....runtime.embedding.applying.applier import Orders, own_bytes
 from ....runtime.embedding.applying.program import RULES_VERSION
 from ....runtime.embedding.applying.trials import TOO_LARGE, Trial, run_trial
+from ....runtime.embedding.hosts.disk.state import DiskApplier
 from ..factories import make_machine
 from .flat import Flat, flatten
 from .kills import Image, images_during, write_image
@@ -103,7 +104,7 @@ class DiskRun:
     def _open(self) -> None:
         machine = self._machine = make_machine(self._script.make, self.folder / "state")
         commands, self._results = self._script.codecs(machine)
-        self._adapter = ProposalApplier(machine, commands, self._results)
+        self._adapter = DiskApplier(machine, commands, self._results)
         self._adapter.rejects = False  # The check looks at the cause of a rejection.
         with ExitStack() as stack:
             self._thread = _Thread()

@@ -19,10 +19,10 @@ from ....base.replies import Reply
 from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.reports import Consistency, Read
-from ....runtime.embedding.applying.applier import Executed, ProposalApplier
+from ....runtime.embedding.applying.applier import Executed
 from ....runtime.embedding.applying.program import Policy
 from ....runtime.embedding.hosts.disk.host import DiskHost
-from ....runtime.embedding.hosts.disk.state import DiskState
+from ....runtime.embedding.hosts.disk.state import DiskApplier, DiskState
 from ....runtime.embedding.hosts.interface import Answer
 from ....runtime.embedding.hosts.staging import Staging
 from ..application import FOR_REGISTERS, TEXT, is_delivery
@@ -52,7 +52,7 @@ class _Query:
     installs: int = 0
 
 
-class _Applier(ProposalApplier[str, str]):
+class _Applier(DiskApplier[str, str]):
     def check_proposal(self, data: bytes) -> bytes:
         return data if data.startswith(FOR_REGISTERS) else super().check_proposal(data)
 

@@ -41,7 +41,7 @@ from ....raft.core.entry import Entry
 from ....raft.node.apply.verdicts import Abandoned, Scan
 from ....raft.node.waiters.proposals import Void
 from ....storage.shortage import shortage_behind
-from ..protocols import AnyMachine, ApplyContext, Digesting, DiskStateMachine, takes_context
+from ..protocols import AnyMachine, ApplyContext, Digesting, takes_context
 from .dedupe import DELIVERED, Ids, Remembered
 from .error_text import described, name_entry, named, rejection_text, short_text
 from .feeding import Feeds
@@ -68,7 +68,7 @@ A search encodes the proposal again. It can then find only a field that the prop
 _IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _UPGRADE = "upgrade the program on this node"
 _SKIPPED = "listed in skip_entries"
-_USUAL = Policy()
+USUAL = Policy()
 _DIGEST = struct.Struct(">BQQQQ")
 
 
@@ -117,16 +117,11 @@ class ProposalApplier(Generic[C, R]):
     """Decodes, deduplicates and applies proposals."""
 
     def __init__(
-        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], policy: Policy = _USUAL
+        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], policy: Policy = USUAL
     ) -> None:
         self._machine: Any = machine
         self.name = type(machine).__name__
-        self.on_disk = isinstance(machine, DiskStateMachine)
-        if self.on_disk and type(machine).__str__ is not object.__str__:
-            self.name = str(machine)
-        self._disk_errors: tuple[type[Exception], ...] = (
-            machine._disk_errors if isinstance(machine, DiskStateMachine) else (StorageError,)
-        )
+        self._disk_errors: tuple[type[Exception], ...] = (StorageError,)
         """The exceptions from ``apply`` that do not mean that the program fails on the command."""
         self.rejects = True
         """Whether :class:`ProposalRejected` is an answer, and not a failure."""
@@ -153,18 +148,13 @@ class ProposalApplier(Generic[C, R]):
         self._user_digest: Callable[[], bytes] | None = None
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
-        self._digest_version = (
-            1
-            if (getattr(machine, "_digest", self._user_digest) if self.program.undoes else self._user_digest) is None
-            else 2
-        )
+        engine = self.program.engine
+        self._digest_version = 1 if (self._user_digest if engine is None else engine._digest) is None else 2
         """Digests with and without the application's part are not compared, so that it can be added node by node."""
         self.orders = Orders()
         self.skip_entries = frozenset(policy.skip_entries)
         self.skipped_locally = frozenset[int]()
         """Those of them that were skipped before the log could record that."""
-        self._undone: list[int] = []
-        """For a machine in memory, as ``Head.undone``."""
         self._warn_at_ns = self._sample_at_ns = 0
         self._has_fields = fields_of(commands) is not None
         self._tracked_from = 0
@@ -417,9 +407,11 @@ class ProposalApplier(Generic[C, R]):
             return executed
         self._unapplied.append(entry.index)
         self.rejected += executed[0] == REJECTED and not recalled
-        if not self.on_disk:
-            self._undone += [entry.index] if self._undone else [0, entry.index]
+        self._note_undone(entry.index)
         return executed
+
+    def _note_undone(self, index: int) -> None:
+        """The proposal at ``index`` has reached the machine, and has had no effect."""
 
     def _execute(self, entry: Entry, envelope: Envelope) -> Executed:
         is_clean = True
@@ -476,7 +468,9 @@ class ProposalApplier(Generic[C, R]):
         context = ApplyContext(index, entry.term, recorded.time_ns, version or self.version)
         context.__dict__["rules"] = self.orders.rules
         try:
-            (self._machine._replay_migration if version else self._machine._replay)(context, recorded.script)
+            if (engine := self.program.engine) is None:
+                raise TypeError(f"{self.name} is no SqliteMachine")
+            (engine._replay_migration if version else engine._replay)(context, recorded.script)
         except self._disk_errors as error:
             name_entry(error, f"at entry {index}")
             raise
@@ -498,27 +492,11 @@ class ProposalApplier(Generic[C, R]):
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
-        if self.on_disk or isinstance(envelope, Delivery):
-            return self._was_tracked_as_applied(index)
-        if (tracked := self._was_tracked_as_applied(index)) is not None:
-            return tracked
-        # This node has the entry from a snapshot, so only what that holds can tell.
-        if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.premature):
-            return False
-        if self._undone and index < self._undone[0]:
-            return None
-        if not envelope.operation_id or envelope.retention is None:
-            return True
-        return self.ids.was_applied(envelope.operation_id, index)
-
-    def _was_tracked_as_applied(self, index: int) -> bool | None:
         at = bisect_left(self._unapplied, index)
         return self._unapplied[at : at + 1] != [index] if 0 < self._tracked_from <= index else None
 
     def log_starts_at(self, index: int) -> None:
         """Drop the entries of ``_unapplied`` that log compaction has removed."""
-        if len(self._undone) > 1 and self._undone[1] < index:
-            self._undone = [index, *self._undone[bisect_left(self._undone, index, 1) :]]
         if self._unapplied and self._unapplied[0] < index:
             self._tracked_from = index
             del self._unapplied[: bisect_left(self._unapplied, index)]
@@ -530,7 +508,7 @@ class ProposalApplier(Generic[C, R]):
 
     def continue_from(self, head: Head | None, ids: Ids) -> None:
         """Take the ids and counts of a snapshot, or without a head those from before the first entry."""
-        self.ids, self._undone = ids, list(head.undone or ()) if head else []
+        self.ids = ids
         self.applied, self.version = (head.applied, head.version) if head else (0, 1)
         self._tracked_from, self._unapplied = head.disk[2:] if head and head.disk else (0, [])
 

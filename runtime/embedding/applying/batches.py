@@ -62,6 +62,8 @@ def run_batch(
     apply: Callable[[Entry], bytes],
     scan: Callable[[Entry], None],
     stride: int,
+    *,
+    isolates_migrations: bool,
 ) -> None:
     """Fill ``batch``, trying at least the first entry, and looking at the time after each ``stride`` entries.
 
@@ -69,7 +71,7 @@ def run_batch(
     """
     size, version, until_look, add_result = 0, applier.version, stride, batch.results.append
     applier.orders, votes, scans, marks = job.orders, job.orders.votes, job.orders.scans, batch.marks
-    isolates_migration = applier.on_disk and job.orders.rules >= 3 and version < applier.program.version
+    isolates_migration = isolates_migrations and job.orders.rules >= 3 and version < applier.program.version
     for entry in job.entries:
         if entry.kind != _EMBEDDED:
             if votes and entry.index in scans:

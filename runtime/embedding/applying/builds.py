@@ -23,21 +23,26 @@ from ....api.proposals.codec import Codec, MsgpackCodec
 from ....api.proposals.fields import Record, alternatives, inner_types, record_of_model
 from ....base.foreign import is_model
 from ....storage.shortage import patiently
+from ..engine import Engine
 
 _PACKAGE = __name__.partition(".")[0]
 _STANDARD = sys.stdlib_module_names
 
 
-def build_of(machine: Any, results: Codec[Any]) -> str:
+def build_of(machine: object, results: Codec[Any]) -> str:
     """16 hex digits for the machine's code, migrations, version and library, its result type, and Python's version."""
     build = _Build()
-    return _hash_of(build.machine(machine), build.versions(machine), build.results(results))
+    if isinstance(machine, Engine):
+        code, library = build.engine(machine), machine._library
+    else:
+        code, library = build._class(type(machine), "apply", "migrate"), ""
+    return _hash_of(code, build.versions(machine, library), build.results(results))
 
 
 def build_of_function(function: Callable[..., object]) -> str:
     """The same for one function's code and Python's version."""
     build = _Build()
-    return _hash_of(build._callable(function), build.versions(None))
+    return _hash_of(build._callable(function), build.versions(None, ""))
 
 
 def _hash_of(*groups: Iterator[object]) -> str:
@@ -56,21 +61,18 @@ class _Build:
         """Holds each visited object, so that its ``id`` is not reused."""
         self._records: dict[object, int] = {}
 
-    def machine(self, machine: Any) -> Iterator[object]:
-        if (apply := getattr(machine, "_annotated_apply", None)) is None:
-            yield from self._class(type(machine), "apply", "migrate")
-            return
+    def engine(self, machine: Engine) -> Iterator[object]:
         if _package_of(type(machine).__module__) != _PACKAGE:
             yield from self._class(type(machine), "apply", "migrate")
-        for step in (apply, *getattr(machine, "_steps", ())):
+        for step in (machine._annotated_apply, *machine._steps):
             yield from [step] if isinstance(step, str) else self._callable(step)
-        if (on_connect := getattr(machine, "_on_connect", None)) is not None:
-            yield from self._callable(on_connect)
+        if machine._on_connect is not None:
+            yield from self._callable(machine._on_connect)
 
-    def versions(self, machine: Any) -> Iterator[object]:
+    def versions(self, machine: Any, library: str) -> Iterator[object]:
         yield sys.version_info[:2]
         yield _constant(getattr(machine, "machine_version", 1))
-        yield _constant(getattr(machine, "_library", ""))
+        yield _constant(library)
 
     def results(self, codec: Codec[Any]) -> Iterator[object]:
         if isinstance(codec, MsgpackCodec):

@@ -12,7 +12,8 @@ from ....api.proposals.codec import Codec, fields_of
 from ....api.proposals.envelope import Retention, decode_envelope
 from ....base.errors import ConfigurationError, MachineTooOld
 from ....base.logs import get_logger
-from ..protocols import DiskStateMachine, takes_context
+from ..engine import Engine
+from ..protocols import takes_context
 from .builds import build_of
 from .features import Features
 
@@ -69,9 +70,12 @@ class Program:
             raise ConfigurationError(f"on_error is {policy.on_error!r}", next_step='pass "abandon" or "stop"')
         self._machine, self.results, self._policy = machine, results, policy
         self.retention = policy.retention
-        own = machine if isinstance(machine, DiskStateMachine) else DiskStateMachine
-        self.undoes, self.compares, self.library = own._undoes, own._compares, own._library
-        self.on_leader = own._on_leader
+        engine = self.engine = machine if isinstance(machine, Engine) else None
+        self.undoes = engine is not None
+        """Whether a proposal that raises leaves the batch as it was."""
+        self.compares, self.library, self.on_leader = (
+            (False, "", False) if engine is None else (engine._compares, engine._library, engine._on_leader)
+        )
         if self.on_leader and policy.on_error == "stop":
             raise ConfigurationError(
                 'with apply_on="leader", the log records that apply has raised, so stopping would save nothing',

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from ....api.proposals.envelope import APPLIED, NOT_RUN, REJECTED, Recorded, Status, decode_version, encode_recorded
 from ....base.logs import get_logger
 from ....raft.core.entry import Entry, EntryKind
+from ..engine import Engine
 from .applier import CannotApply, Orders, ProposalApplier, has_effect
 from .batches import BATCH_RESULT_BYTES
 
@@ -41,7 +42,7 @@ class Tried(NamedTuple):
     """These two are as in ``Batch``."""
 
 
-def run_trial(applier: ProposalApplier[Any, Any], machine: Any, trial: Trial) -> list[bytes]:
+def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial) -> list[bytes]:
     """No batch may be open. The machine and the applier's replicated state are left as they were."""
     entries: list[bytes] = []
     base, size, migration, seen = applier.applied, 0, trial.migration, set[str]()

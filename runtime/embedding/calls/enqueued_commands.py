@@ -24,6 +24,12 @@ from .durations import optional_seconds
 from .owner_loop import OwnerLoop
 
 _Waiter = asyncio.Future[CommandRecord | None]
+Decode = Callable[[CommandRecord], Any]
+"""Converts a command's result to its effect's type."""
+
+
+def untyped_result(command: CommandRecord) -> Any:
+    return json_or_text(command.result)
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -48,14 +54,19 @@ class Awaited(LoopObserver):
     """``catch_up(timeout_s)`` makes a linearizable read."""
 
     def __init__(
-        self, loop: RaftLoop, outbox: OutboxState, catch_up: Callable[[float], Awaitable[object]], timeout_s: float
+        self,
+        loop: RaftLoop,
+        outbox: OutboxState,
+        catch_up: Callable[[float], Awaitable[object]],
+        timeout_s: float,
+        decode: Decode,
     ) -> None:
         self._loop, self._outbox, self._catch_up, self._timeout_s = loop, outbox, catch_up, timeout_s
         self._deadlines = Deadlines(loop.event_loop)
         self._unplaced: dict[_Waiter, EnqueuedCommand] = {}
         self._unfinished: dict[str, dict[_Waiter, EnqueuedCommand]] = {}
         self._placed = outbox.placed
-        self.decode: Callable[[CommandRecord], Any] = lambda command: json_or_text(command.result)
+        self._decode = decode
         owner = OwnerLoop()
         self._on_owner_loop = lambda handle, timeout_s: owner.run(self._result(handle, timeout_s))
 
@@ -87,7 +98,7 @@ class Awaited(LoopObserver):
             show = suggested("command show", name, "--history")
             raise CommandFailed(f"operation {name} is {command.state}: {command.error}", next_step=show)
         try:
-            return self.decode(command)
+            return self._decode(command)
         except ValueError as error:
             raise ResultLost(f"operation {name} succeeded, but its result does not fit: {error}") from error
 

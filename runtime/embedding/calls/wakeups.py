@@ -31,15 +31,10 @@ class Watch(LoopObserver):
         """Whether this node's removal from the cluster is known to be committed."""
         self._check_removal()
 
-    def note_removal(self) -> None:
-        """Record that this node was removed. A node that was down at the time finds out when a peer refuses it."""
-        self.removed = True
-        self._for_leadership.set()
-
     def _check_removal(self) -> None:
-        raft = self._loop.raft
-        if raft.removed or (raft.configuration.retired and raft.node_id in raft.committed_configuration().retired):
-            self.note_removal()
+        if self._loop.is_removed():
+            self.removed = True
+            self._for_leadership.set()
 
     def leadership(self) -> Leadership:
         raft = self._loop.raft
@@ -91,6 +86,9 @@ class Watch(LoopObserver):
     def restored(self, snapshot: Snapshot) -> None:
         self._check_removal()
         self._for_entries.set()
+
+    def refused_as_removed(self) -> None:
+        self._check_removal()
 
     def stopped(self) -> None:
         self.ended = True

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from ....api.status import Check
 from ....base.errors import StorageError
 from ....outbox.health.facts import Rewrite
 from ....raft.core.entry import Entry, EntryKind, Snapshot
@@ -13,11 +14,14 @@ from ....raft.node.apply.staging import OnCaptured
 from ....raft.node.loop import RaftLoop
 from ....raft.node.runner import BlockingRunner
 from ....raft.node.snapshot_format import decode_snapshot, skip
+from ....storage.directory.disk_space import MeasureState
 from ....storage.directory.identity import DataDirectory
+from ....storage.snapshots.receiver import Diversion
 from ....storage.snapshots.store import FileSnapshotStore
 from ..applying.applier import CannotApply, Orders, ProposalApplier
 from ..applying.batches import Batch, Job
 from ..applying.snapshot_head import Position
+from ..applying.trials import Trial, Tried
 
 T = TypeVar("T")
 _EMBEDDED = int(EntryKind.EMBEDDED)
@@ -67,6 +71,9 @@ class Clearance(Protocol):
     def staged(self, first: int, orders: Orders, batch: Batch) -> None:
         """The batch that began with the entry ``first`` has ended."""
 
+    def idle(self) -> None:
+        """A batch on a thread has ended, and the next one has had its chance to begin."""
+
     def cleared_index(self) -> int:
         """The last index that may be applied."""
 
@@ -83,15 +90,40 @@ class Clearance(Protocol):
 
 
 class MachineHost(Protocol):
-    """Except for ``prepare``, its methods are called on the node's loop, and so is each ``done``.
+    """Except for ``prepare``, ``admit`` and ``state_space``, its methods are called on the node's loop.
 
-    A host for memory calls ``done`` at once, and a host for disk after its thread. Jobs end in order.
-    An error that the node cannot survive stops the loop, and ``done`` is then not called.
+    So is each ``done``. A host for memory calls ``done`` at once, and a host for disk after its thread. Jobs end in
+    order. An error that the node cannot survive stops the loop, and ``done`` is then not called.
     """
 
     keeps_files: bool
     batch_ns: int
     """A batch ends after this time."""
+    entry_ns_min: int
+    """The least time that an entry is assumed to take. It bounds the backlog of a fast machine that suddenly hangs."""
+
+    @property
+    def state_space(self) -> MeasureState | None:
+        """Measures the machine's files for the log's watch on free space. None if their place is not known."""
+
+    @property
+    def refusal(self) -> str:
+        """Why this node has no room for the copy that it is being offered; empty if it has."""
+
+    @property
+    def stuck_queries(self) -> list[str]:
+        """Where each query is that does not end although its callers have gone."""
+
+    def query_counts(self) -> dict[str, int]:
+        """The numbers of ``interrupted`` and ``stuck`` queries, if queries run on threads."""
+
+    def file_bytes(self) -> dict[str, int]: ...
+
+    def checks(self) -> dict[str, Check]:
+        """The readiness checks that the machine fails."""
+
+    def admit(self, size: int) -> Diversion | None:
+        """See ``storage.snapshots.store.Admit``."""
 
     @property
     def applier(self) -> ProposalApplier[Any, Any]: ...
@@ -149,7 +181,10 @@ class MachineHost(Protocol):
     def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
         """Verify the checksums of the machine's files, if it has any, until ``ends``. ``damage`` has the result."""
 
-    def capture(self, whole: bool, done: OnCaptured) -> None: ...
+    def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None: ...
+
+    def capture(self, whole: bool, clearance: Clearance, done: OnCaptured) -> None:
+        """A copy of the machine's files fails unless ``clearance`` lets it leave this node."""
 
     def read(self, query: Query, staged_index: int) -> None:
         """Answer from a state that includes ``staged_index``."""

@@ -11,24 +11,21 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from ....base.errors import NotLeader, SnapshotFailed, StateMismatch
+from ....base.errors import NotLeader, StateMismatch
 from ....base.units import SECOND
 from ....outbox.state.codec import Enqueued
 from ....raft.core.entry import Entry, Snapshot
 from ....raft.core.events import KnownCommitted, StateWanted
-from ....raft.node.apply.staging import Captured, Condition, OnCaptured, Phase
+from ....raft.node.apply.staging import Condition, OnCaptured, Phase
 from ....raft.node.observers import LoopObserver
 from ....storage.shortage import LINGER_S, PAUSE_S
 from ..applying.applier import CannotApply, Orders
 from ..applying.batches import Batch, Job
 from ..applying.error_text import short_text
 from ..applying.trials import Trial, Tried
-from .disk.host import DiskHost
 from .interface import Clearance, MachineHost, Query, Site
 from .measures import MachineMeasures
 
-ENTRY_NS_MIN = 50_000
-"""The least time that an entry is assumed to take. It bounds the backlog of a fast machine that suddenly hangs."""
 AHEAD_ENTRIES_MAX = 1000
 """No batch begins while this many staged entries wait for their votes."""
 
@@ -46,7 +43,7 @@ class Staging(LoopObserver):
         """The highest ``staged_index`` so far. That is lower only while the machine is rebuilt."""
         self.last_proposal = 0
         """The staged index after the last batch that had one of the machine's entries."""
-        self.entry_ns: float = ENTRY_NS_MIN if host.keeps_files else 0
+        self.entry_ns: float = host.entry_ns_min
         self.failure: CannotApply | None = None
         """The entry that cannot be staged."""
         self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
@@ -54,8 +51,6 @@ class Staging(LoopObserver):
         self.trial: Trial | None = None
         """The trial that keeps the machine busy, since ``trial_began``."""
         self.trial_began = 0
-        self.when_idle: Callable[[], None] = lambda: None
-        """Is called after each batch, when the next one has had its chance to begin."""
         self.measures = MachineMeasures()
         self._recent_ns = self._recent_entries = 0.0
         self._entries: list[Entry] = []
@@ -195,7 +190,7 @@ class Staging(LoopObserver):
         self._look_at_damage()
         self.wake()
         if not self._in_call:
-            self.when_idle()
+            self._clearance.idle()
 
     def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
         """The machine must not be busy. ``done`` is not called if the state is replaced or lost meanwhile."""
@@ -214,7 +209,6 @@ class Staging(LoopObserver):
             done(outcome)
             self.wake()
 
-        assert isinstance(self.host, DiskHost)
         self.busy, self.trial, self.trial_began = True, trial, self._loop.now()
         self.host.try_out(trial, tried)
 
@@ -267,7 +261,7 @@ class Staging(LoopObserver):
     def _measure(self, took_ns: int, entries: int) -> None:
         self._recent_ns = 0.8 * self._recent_ns + took_ns
         self._recent_entries = 0.8 * self._recent_entries + max(entries, 1)
-        self.entry_ns = max(self._recent_ns / self._recent_entries, ENTRY_NS_MIN)
+        self.entry_ns = max(self._recent_ns / self._recent_entries, self.host.entry_ns_min)
 
     # -- applying and reading -----------------------------------------------------------------------
 
@@ -329,15 +323,7 @@ class Staging(LoopObserver):
     # -- snapshots ----------------------------------------------------------------------------------
 
     def capture(self, whole: bool, done: OnCaptured) -> None:
-        def captured(outcome: Captured | SnapshotFailed) -> None:
-            is_edited = isinstance(self.host, DiskHost) and self.host.state.has_copied_edit
-            if isinstance(outcome, Captured) and not self._clearance.may_copy(is_edited=is_edited):
-                outcome.release()
-                reason = f"another program may have written to {self.applier.name}, and no scan has compared it yet"
-                outcome = SnapshotFailed(reason, next_step="try again when fencepost machine status shows that one has")
-            done(outcome)
-
-        self.host.capture(whole, captured if whole and self.keeps_files else done)
+        self.host.capture(whole, self._clearance, done)
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         return self.host.prepare(chunks)

@@ -15,8 +15,8 @@ from ....base.errors import ConfigurationError, ProposalRejected, StateMismatch,
 from ....storage.shortage import patiently, shortage_behind
 from ..applying.applier import BatchLost
 from ..applying.program import RULES_VERSION
+from ..engine import Engine, FileFacts, NotRewritten
 from ..hosts.disk.bookmarks import CopyDamaged, StateDamaged
-from ..hosts.disk.upkeep import FileFacts, NotRewritten
 from ..protocols import ApplyContext, DiskStateMachine
 from . import files
 from .connection import LOCK_WAIT_S, Connection
@@ -54,7 +54,7 @@ import stores that text's fingerprint under this number."""
 _REWORDED = f"SELECT fingerprint FROM _fencepost_versions WHERE version = {REWORDED_VERSION} -- internal"
 
 
-class SqliteMachine(DiskStateMachine[C, R]):
+class SqliteMachine(DiskStateMachine[C, R], Engine):
     """A replicated SQLite database at ``path``. Each node has its own file, and nothing else may write to it.
 
     ``schema`` is the SQL that creates version 1. To change it later, append to ``migrations``, either SQL or a function
@@ -87,7 +87,6 @@ class SqliteMachine(DiskStateMachine[C, R]):
     # Only SQLite touches the machine's files. An OSError comes from the application, for example from a date that is
     # out of range, and so it happens on every node.
     _disk_errors = (StorageError,)
-    _undoes = True
     _library = sqlite3.sqlite_version
 
     def __init__(
@@ -120,7 +119,7 @@ class SqliteMachine(DiskStateMachine[C, R]):
             )
         self._on_leader = apply_on == "leader"
         self._path = Path(path).resolve()
-        self._annotated_apply = apply
+        self._annotated_apply: Callable[[sqlite3.Connection, ApplyContext, C], R] = apply
         self._pragmas = unusual(parse({} if pragmas is None else pragmas))
         self._steps = (schema, *map(_as_step, migrations))
         self._digest = digest
@@ -258,7 +257,6 @@ class SqliteMachine(DiskStateMachine[C, R]):
 
     @contextmanager
     def _recording(self, bytes_max: int, *, migration: int = 0) -> Iterator[Callable[[], bytes]]:
-        """Roll back all that is applied in this block. The function returns the script of the latest call."""
         db = self._database.writer
         recording = Recording(db, bytes_max, self._fingerprint(migration) if migration else b"")
         vars(db)["run"] = recording.run
@@ -302,11 +300,9 @@ class SqliteMachine(DiskStateMachine[C, R]):
             db.own(_ADD_VERSION, (context.version, fingerprint))
 
     def _written(self) -> int:
-        """A 64-bit hash of the rows that the latest ``apply`` or ``migrate`` wrote, or 0 if there are none."""
         return self._database.writer.row_sum % MODULUS
 
     def _scan(self, table: str, after: bytes) -> tuple[int, tuple[str, bytes] | None]:
-        """A 64-bit hash of one slice, and the arguments for the next. A pass begins with ``("", b"")``."""
         writer = self._database.writer
         if writer.failure is not None:
             raise writer.failure
@@ -415,8 +411,6 @@ class SqliteMachine(DiskStateMachine[C, R]):
             return FileFacts(database.space.sizes()[0], rewritten_at(database.writer), database.is_idle)
 
     def _rewrite(self, index: int, ends: Callable[[], bool], alone: Callable[[], AbstractContextManager[None]]) -> None:
-        """Replace the file by one without free pages. ``alone`` keeps queries out. Raises :class:`NotRewritten`."""
-
         def write_draft() -> None:
             files.discard(draft)
             rewrite(self._database, draft, index, self._on_connect, ends)

@@ -48,7 +48,7 @@ def _lacking() -> dict[str, tuple[int, Callable[..., Any]]]:
 
 def prepare(db: Connection, on_connect: OnConnect | None) -> Collection[str]:
     """Returns the functions that release 0.6.0 would lack; it has no hook. Raises :class:`ConfigurationError`."""
-    preparation = _Preparation(db)
+    preparation = Preparation(db)
     for name, (count, function) in _lacking().items():
         preparation.create_function(name, count, function)
     if on_connect is None:
@@ -64,7 +64,7 @@ def prepare(db: Connection, on_connect: OnConnect | None) -> Collection[str]:
     return ()
 
 
-class _Preparation:
+class Preparation:
     def __init__(self, db: Connection) -> None:
         self._db: Connection | None
         object.__setattr__(self, "_db", db)

@@ -28,11 +28,18 @@ LED_TERMS_KEPT = 20
 class Checker(Part):
     """It is the ``Clearance`` of the node's ``Staging``: an entry is applied only once the cluster has its outcome."""
 
-    def __init__(self, shared: Shared, decide: Callable[[], None], reports: Callable[[], Mapping[str, Report]]) -> None:
+    def __init__(
+        self,
+        shared: Shared,
+        decide: Callable[[], None],
+        reports: Callable[[], Mapping[str, Report]],
+        idle: Callable[[], None],
+    ) -> None:
         """If this node leads, ``decide`` is called in place of sending a report, and ``reports`` are the members'."""
         super().__init__(shared)
         loop, staging, lookahead, _, file = shared
         self._file, self._decide, self._reports, self._program = file, decide, reports, staging.applier.program
+        self._idle = idle
         self._features = frozenset(self._program.features.known)
         self._premature = file.premature(staging.applier.skip_entries, loop.raft.log.last_index)
         self.repair = Repair(shared, self._lone_failure, self._vote_soon)
@@ -109,6 +116,9 @@ class Checker(Part):
         """
         is_scanned = self._loop.raft.peers and self._staging.applier.applied
         return bool(self._edited_at and is_scanned and self._lookahead.record.on_leader)
+
+    def idle(self) -> None:
+        self._idle()
 
     def may_copy(self, *, is_edited: bool) -> bool:
         if is_edited:

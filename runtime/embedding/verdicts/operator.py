@@ -56,7 +56,7 @@ SCAN_WAIT_S = 10.0
 @dataclass
 class MachineCalls:
     loop: RaftLoop
-    verdicts: Callable[[], Verdicts | None]
+    verdicts: Verdicts | None
     levels: FeatureLevels
     leader_address: Callable[[str], str]
     cluster_id: str
@@ -66,7 +66,7 @@ class MachineCalls:
 
     def _leading(self) -> Verdicts:
         require_leader(self.loop, self.leader_address)
-        if (verdicts := self.verdicts()) is None:
+        if (verdicts := self.verdicts) is None:
             raise NotFound("the leader runs no application's state machine", next_step="fencepost status")
         if verdicts.lookahead.read_index < self.loop.raft.term_start_index:
             raise NotLeader("this node was elected, but is not ready to lead yet")

@@ -16,7 +16,7 @@ from ....raft.core.events import CompactLog, Role, RoleChange, TakeSnapshot
 from ....raft.node.apply.backlog import PIECE_ENTRIES
 from ....raft.node.waiters.proposals import ProposalSink
 from ..applying.trials import Trial, Tried
-from ..hosts.staging import ENTRY_NS_MIN
+from ..hosts.disk.host import ENTRY_NS_MIN
 from .checker import Checker
 from .parts import Part, Shared
 
@@ -45,7 +45,6 @@ class Sequencer(Part):
         self._compact_at = 0
         self.longest_lost_ns = 0
         """The longest trial that has ended too late, for example after this node had handed over."""
-        shared.staging.when_idle = self._begin
 
     @property
     def is_on(self) -> bool:
@@ -87,9 +86,10 @@ class Sequencer(Part):
 
     def _begin_soon(self) -> None:
         self._will_begin = False
-        self._begin()
+        self.begin()
 
-    def _begin(self) -> None:
+    def begin(self) -> None:
+        """Begin a trial, if proposals wait and the machine is ready for one."""
         loop, raft, staging = self._loop, self._loop.raft, self._staging
         if not self._queue or loop.stopped:
             return
@@ -150,7 +150,7 @@ class Sequencer(Part):
         self._refuse("NOT_LEADER")
 
     def before_turn_ends(self, now: int) -> None:
-        self._begin()
+        self.begin()
         if now >= self._compact_at:
             self._compact_at = now + self._loop.raft.options.election_timeout
             self._compact(now)

@@ -15,6 +15,7 @@ from ....raft.core.entry import Entry
 from ....raft.core.events import Role
 from ....raft.core.messages import MachineMessage, Stalled
 from ....raft.node.apply.staging import Phase
+from ....raft.node.observers import LoopObserver
 from ....raft.ports import Randomness
 from ...ports import PeerNetwork
 from ..hosts.interface import Site
@@ -59,20 +60,19 @@ class Verdicts:
         self.lookahead = Lookahead(loop.raft, loop.applier.cluster.machine)
         file = StandingFile(site.directory, keeps_files=staging.keeps_files)
         shared = Shared(loop, staging, self.lookahead, self.members, file)
-        checker = self.checker = Checker(shared, self._own_vote, self._reports)
+        checker = self.checker = Checker(shared, self._own_vote, self._reports, self._idle)
         self.decider: Decider = Decider(shared, checker)
-        self.sequencer = Sequencer(shared, checker)
+        self.sequencer: Sequencer = Sequencer(shared, checker)
         self.gate = ProgramGate(shared, site.directory, levels, self.sequencer)
         self.stalls = StallWatch(shared, checker.survives, transfers, randomness, self.sequencer, self._reports)
         self.compares = program.compares
         loop.listen(MachineMessage, self._heard)
         loop.listen(Stalled, self.stalls.heard)
-        for observer in (checker, self.decider, self.gate, self.sequencer, self.stalls):
-            loop.observe(observer)
+        self.observers: list[LoopObserver] = [checker, self.decider, self.gate, self.sequencer, self.stalls]
         if program.compares:
-            loop.observe(Scans(shared, self.decider, checker))
+            self.observers.append(Scans(shared, self.decider, checker))
         if staging.keeps_files or program.abandons:
-            loop.observe(LagWatch(loop, staging, site.directory.shortage))
+            self.observers.append(LagWatch(loop, staging, site.directory.shortage))
 
     def _heard(self, peer: str, message: MachineMessage) -> None:
         if message.is_report:
@@ -94,6 +94,9 @@ class Verdicts:
         loop, staging = self._site.loop, self._staging
         is_usual = staging.failure is None and not loop.applier.stalled
         self.decider.staged(loop.raft.node_id, staging.reached_index, is_usual=is_usual)
+
+    def _idle(self) -> None:
+        self.sequencer.begin()
 
     def _reports(self) -> dict[str, Report]:
         return self.decider.reports()

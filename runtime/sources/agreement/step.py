@@ -1,4 +1,4 @@
-"""The one function that decides what follows when the log or a database has gone back in time. It is pure."""
+"""The pure function that decides what halts or waits when the log or a database has gone back in time."""
 
 from __future__ import annotations
 

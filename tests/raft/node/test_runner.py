@@ -19,7 +19,7 @@ from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.runner import Completion, ThreadRunner
 from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.storage.directory.identity import DataDirectory
-from fencepost.storage.snapshots.store import FileSnapshotStore
+from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
 
 from ...waiting import eventually_async
 
@@ -190,7 +190,7 @@ class Node:
         )
         self.applier = Applier({EntryKind.EMBEDDED: self.machine})
         self.runner = ThreadRunner(asyncio.get_running_loop(), "snapshots")
-        self.store = FileSnapshotStore.open(directory)
+        self.store = FileSnapshotStore.open(directory, admit=admit_all)
         self.sent: list[tuple[str, InstallSnapshot]] = []
         self.keeper = SnapshotKeeper(
             store=self.store,

@@ -95,8 +95,10 @@ def test_objects_of_one_node_do_not_make_a_build():
 
 
 def test_the_version_and_the_library_make_a_build():
-    machines = [SimpleNamespace(), SimpleNamespace(machine_version=2), SimpleNamespace(_library="3.40")]
-    assert len({build_of(machine, MsgpackCodec()) for machine in machines}) == 3
+    usual, older = (SqliteMachine("unused.db", schema="", apply=print) for _ in range(2))
+    older._library = "3.0"
+    machines = [SimpleNamespace(), SimpleNamespace(machine_version=2), usual, older]
+    assert len({build_of(machine, MsgpackCodec()) for machine in machines}) == 4
 
 
 def test_code_without_a_source_is_told_apart():

@@ -13,7 +13,7 @@ from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.ports import SnapshotStore
 from fencepost.storage.snapshots import files as snapshot_files
-from fencepost.storage.snapshots.store import FileSnapshotStore
+from fencepost.storage.snapshots.store import FileSnapshotStore, admit_all
 
 from .. import snapshot_contract as contract
 from ..memory_snapshots import MemorySnapshotStore
@@ -26,7 +26,7 @@ class OnFiles:
 
     def __init__(self, world: RealWorld | FakeWorld) -> None:
         self._world = world
-        self.store: SnapshotStore = FileSnapshotStore.open(open_directory(world.disk, world.root))
+        self.store: SnapshotStore = FileSnapshotStore.open(open_directory(world.disk, world.root), admit=admit_all)
 
     def crash(self) -> OnFiles:
         return OnFiles(self._world.crash())

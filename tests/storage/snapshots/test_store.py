@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 
 import pytest
 
@@ -223,6 +224,11 @@ def test_newest_snapshot_of_the_wrong_length_is_refused() -> None:
         disk.poke(FOLDER / name, content)
         with pytest.raises(StorageCorrupt, match=name):
             open_store(disk)
+
+
+def test_store_receives_no_snapshot_unless_it_is_told_what_to_admit() -> None:
+    with closing(open_directory(SimDisk())) as directory, pytest.raises(AssertionError, match="admit"):
+        FileSnapshotStore.open(directory).store_chunk(label(10), 0, CONTENTS)
 
 
 def test_number_of_kept_snapshots_is_configurable_and_at_least_two() -> None:

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
+from .....api.status import Check
 from .....base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from .....outbox.health.facts import Rewrite
 from .....raft.core.entry import EntryKind, Snapshot
@@ -18,14 +19,17 @@ from .....raft.node.apply.staging import Captured, OnCaptured
 from .....raft.node.copies import Copies
 from .....raft.node.runner import run_on
 from .....raft.node.snapshot_format import skip
+from .....storage.directory.disk_space import StateSpace
 from .....storage.failures import is_full, out_of_descriptors
 from .....storage.shortage import is_exhausted
+from .....storage.snapshots.receiver import Diversion
 from ...applying.batches import Batch, Job
 from ...applying.dedupe import Ids
 from ...applying.snapshot_head import Head, Position, read_head
 from ...applying.trials import Trial, Tried
-from ..interface import Query, Site
+from ..interface import Clearance, Query, Site
 from .bookmarks import Home
+from .inbox import Inbox
 from .intake import Intake
 from .reads import DiskReads
 from .room import Room
@@ -35,6 +39,7 @@ from .upkeep import Upkeep
 
 BATCH_NS = 50_000_000
 """A batch ends after this time, so that the first results of a slow machine do not wait for all the others."""
+ENTRY_NS_MIN = 50_000
 
 _Prepared = tuple[Head | None, Ids]
 
@@ -42,12 +47,18 @@ _Prepared = tuple[Head | None, Ids]
 class DiskHost:
     keeps_files = True
     batch_ns = BATCH_NS
+    entry_ns_min = ENTRY_NS_MIN
+    _is_started = False
     _upkeep: Upkeep | None = None
 
     def __init__(self, state: DiskState[Any, Any]) -> None:
         self.state = state
         self.applier = state.applier
         self._adopted: _Prepared = (None, Ids())
+        self.state_space = None if state.inbox is None else partial(self._space, state.inbox)
+
+    def _space(self, inbox: Inbox) -> StateSpace | None:
+        return inbox.space() if self._is_started else None
 
     @property
     def snapshot_bytes(self) -> int:
@@ -62,6 +73,24 @@ class DiskHost:
     def rewrite(self) -> Rewrite | None:
         return self._upkeep.rewrite if self._upkeep else None
 
+    @property
+    def refusal(self) -> str:
+        return self._intake.refusal
+
+    @property
+    def stuck_queries(self) -> list[str]:
+        return self.reads.stuck
+
+    def query_counts(self) -> dict[str, int]:
+        return {"interrupted": self.reads.interrupted, "stuck": len(self.reads.stuck)}
+
+    def file_bytes(self) -> dict[str, int]:
+        return self.state.file_bytes()
+
+    def checks(self) -> dict[str, Check]:
+        blocked = self.reads.is_blocked and "no query can begin, because too many run on without their callers"
+        return {name: Check(False, why) for name, why in (("queries", blocked), ("disk", self.refusal)) if why}
+
     # -- starting and closing -----------------------------------------------------------------------
 
     def start(self, site: Site) -> None:
@@ -69,13 +98,13 @@ class DiskHost:
         loop, directory = site.loop, site.directory
         self._site, self._runner = site, site.make_runner("machine")
         self.reads = DiskReads(self.state, loop, partial(site.make_runner, "queries"), directory.shortage)
-        if self.applier.program.library:
-            self._upkeep = Upkeep(self.state, loop, self._run)
+        if (engine := self.applier.program.engine) is not None:
+            self._upkeep = Upkeep(self.state, engine, loop, self._run)
             loop.observe(self._upkeep)
         assert loop.snapshots is not None
         self._room = Room(site, self.state.inbox, self.state.file_bytes)
-        self.intake = Intake(self.state, self._room, loop.now)
-        site.snapshots.admit, loop.snapshots.copies = self.intake.admit, Copies(loop.snapshots, loop, self._room)
+        self._intake, self._is_started = Intake(self.state, self._room, loop.now), True
+        loop.snapshots.copies = Copies(loop.snapshots, loop, self._room)
         loop.observe(Trimmer(self.state, loop, loop.snapshots))
         home = Home(directory.cluster_id, directory.incarnation, directory.node_id, directory.instance_id)
         self._run(partial(self.state.open, home, loop.raft.log.last_index, _position_in(self._adopted[0])))
@@ -125,7 +154,10 @@ class DiskHost:
 
     # -- snapshots ----------------------------------------------------------------------------------
 
-    def capture(self, whole: bool, done: OnCaptured) -> None:
+    def admit(self, size: int) -> Diversion | None:
+        return self._intake.admit(size)
+
+    def capture(self, whole: bool, clearance: Clearance, done: OnCaptured) -> None:
         def capture() -> Captured:
             head, copy, is_whole = self.state.capture(whole)
             self._empty_inbox()
@@ -134,7 +166,14 @@ class DiskHost:
             self._room.watch(copy)
             return Captured(chain(head, copy), is_whole, partial(self._run, partial(self.state.release, copy)))
 
-        self._run(capture, done)
+        def copied(outcome: Captured | SnapshotFailed) -> None:
+            if isinstance(outcome, Captured) and not clearance.may_copy(is_edited=self.state.has_copied_edit):
+                outcome.release()
+                reason = f"another program may have written to {self.applier.name}, and no scan has compared it yet"
+                outcome = SnapshotFailed(reason, next_step="try again when fencepost machine status shows that one has")
+            done(outcome)
+
+        self._run(capture, copied if whole else done)
 
     def prepare(self, chunks: Iterable[bytes]) -> _Prepared:
         """Read the ids. The application's chunks are read again later, if the core decides to use this snapshot."""

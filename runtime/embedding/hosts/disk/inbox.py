@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 from .....storage.directory.disk_space import StateSpace
 
@@ -36,8 +36,3 @@ class Inbox(Protocol):
 
     def close(self) -> None:
         """Keep a sealed copy for the next start, and touch no file from now on."""
-
-
-def inbox_of(machine: Any) -> Inbox | None:
-    inbox: Inbox | None = machine._inbox_for_copies() if hasattr(machine, "_inbox_for_copies") else None
-    return inbox

@@ -46,7 +46,7 @@ class Intake:
         return reason if self._now() < until else ""
 
     def admit(self, size: int) -> _Arrival | None:
-        """See ``FileSnapshotStore.admit``."""
+        """See ``storage.snapshots.store.Admit``."""
         margin = min(size, MARGIN_BYTES)
         if self._inbox is not None:
             self._inbox.discard()

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
+from .....api.proposals.codec import Codec
 from .....api.proposals.envelope import APPLIED, Status
 from .....base.errors import NotFound, SnapshotFailed, StorageCorrupt
 from .....base.logs import get_logger
@@ -16,13 +17,15 @@ from .....outbox.state.codec import Enqueued
 from .....raft.core.entry import Entry
 from .....raft.node.apply.plain_log import PlainLog
 from .....storage.shortage import Doubts, patiently
-from ...applying.applier import WITHOUT_RESULT, Executed, ProposalApplier, has_effect
+from ...applying.applier import USUAL, WITHOUT_RESULT, Executed, ProposalApplier, has_effect
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.dedupe import Ids
 from ...applying.error_text import short_text
 from ...applying.marks import NOT_EXECUTED, Marks, mark_of, mark_of_scan, without_result
+from ...applying.program import Policy
 from ...applying.snapshot_head import DiskHead, Head, Position, write_head
 from ...applying.trials import Trial, Tried, run_trial
+from ...engine import Engine
 from ...protocols import DiskStateMachine
 from .bookmarks import (
     Bookmark,
@@ -34,7 +37,6 @@ from .bookmarks import (
     encode_bookmark,
     mismatch,
 )
-from .inbox import inbox_of
 from .sharing import SharedUse, StateCopy
 
 _LOG = get_logger("fencepost.embedding")
@@ -50,18 +52,28 @@ class Closing(Exception):
     """Ends the thread's work early, because the node closes."""
 
 
+class DiskApplier(ProposalApplier[C, R]):
+    def __init__(
+        self, machine: DiskStateMachine[C, R], commands: Codec[C], results: Codec[R], policy: Policy = USUAL
+    ) -> None:
+        super().__init__(machine, commands, results, policy)
+        self._disk_errors = machine._disk_errors
+        if type(machine).__str__ is not object.__str__:
+            self.name = str(machine)
+
+
 class DiskState(Generic[C, R]):
     """A machine on disk together with its ids. Only the machine's thread changes it."""
 
     _home: Home
 
-    def __init__(self, machine: DiskStateMachine[C, R], applier: ProposalApplier[C, R]) -> None:
+    def __init__(self, machine: DiskStateMachine[C, R], applier: DiskApplier[C, R]) -> None:
         self._machine = machine
-        self._comparing: Any = machine
+        engine = self._engine = applier.program.engine
         self.applier = applier
         self.name = applier.name
         self.interrupt_query, self.file_bytes = machine.interrupt_query, machine._file_bytes
-        self.inbox = inbox_of(machine)
+        self.inbox = None if engine is None else engine._inbox_for_copies()
         self.position = Position()
         """The last entry that has reached the machine, as far as this process has followed the log."""
         self.stored = Position()
@@ -75,7 +87,8 @@ class DiskState(Generic[C, R]):
         self.damage: StorageCorrupt | None = None
         """Why nothing may use the files until a copy has replaced them. Any thread may set it."""
         self._forget_bookmarks()
-        self._compares = False
+        self._comparing: Engine | None = None
+        """The engine, while the nodes compare the rows that the current batch writes."""
         self.has_copied_edit = False
         """Whether the last capture has noticed an edit. The next batch or trial reports that too."""
         self._doubts = Doubts()
@@ -236,10 +249,11 @@ class DiskState(Generic[C, R]):
         return Batch(job.entries[0].index - 1)
 
     def try_out(self, trial: Trial) -> Tried:
+        assert self._engine is not None
         if self.damage is None and self.stored == self.position:
             try:
                 with self._noticing_damage():
-                    entries = run_trial(self.applier, self._machine, trial)
+                    entries = run_trial(self.applier, self._engine, trial)
                     return Tried(entries, self._notice_edit())
             except Exception as error:
                 if not self._doubts.excuse(error):
@@ -249,15 +263,15 @@ class DiskState(Generic[C, R]):
 
     def _apply_batch(self, job: Job) -> Batch:
         self._executed, self._last = {}, None
-        self._compares = job.orders.votes and self.applier.program.compares
+        self._comparing = self._engine if job.orders.votes and self.applier.program.compares else None
         first = job.entries[0].index
         if 0 <= (at := self.stored.index - first) < len(job.entries):
             self._check_entry(_position_of(job.entries[at]))
         batch = self._batch = Batch(job.entries[-1].index)
-        run_batch(self.applier, job, batch, self._apply, partial(self._scan, batch), 1)
+        run_batch(self.applier, job, batch, self._apply, partial(self._scan, batch), 1, isolates_migrations=True)
         if batch.failure is not None and not batch.failure.is_clean:
             return Batch(first - 1, failure=batch.failure)
-        batch.is_edited = self._compares and self._notice_edit()
+        batch.is_edited = self._comparing is not None and self._notice_edit()
         self._commit(job.snapshot_index, batch)
         if reaches_point(job, batch):
             is_partial = self.stored != self.position
@@ -268,7 +282,7 @@ class DiskState(Generic[C, R]):
 
     def _notice_edit(self) -> bool:
         noticed, self.has_copied_edit = self.has_copied_edit, False
-        return bool(self._comparing._notice_edit()) or noticed
+        return (self._engine is not None and self._engine._notice_edit()) or noticed
 
     def _apply(self, entry: Entry) -> bytes:
         applier, batch, index = self.applier, self._batch, entry.index
@@ -276,13 +290,13 @@ class DiskState(Generic[C, R]):
             return self._replay(entry, batch)
         result = applier.apply(entry)
         if (executed := applier.executed) is None:
-            if self._compares:
+            if self._comparing is not None:
                 batch.marks[index] = NOT_EXECUTED
             return result
         self._last, is_applied = entry, executed[0] == APPLIED or has_effect(executed)
         if applier.had_id or not is_applied:  # Nobody can ask for the result of a command without an id.
             self._executed[index] = executed
-        if self._compares:
+        if self._comparing is not None:
             batch.marks[index] = mark_of(is_applied, self._comparing._written(), executed[1], applier.enqueued)
         return result
 
@@ -302,15 +316,16 @@ class DiskState(Generic[C, R]):
 
     def _scan(self, batch: Batch, entry: Entry) -> None:
         """Files that are ahead no longer have the rows of that entry."""
-        if self._compares and entry.index > self.stored.index and (scan := self.applier.orders.scans.get(entry.index)):
+        scan = self.applier.orders.scans.get(entry.index)
+        if scan and self._comparing is not None and entry.index > self.stored.index:
             hashed, cursor = self._comparing._scan(scan.table, scan.after)
             batch.marks[entry.index], batch.scanned = mark_of_scan(hashed), (entry.index, cursor)
 
     def verify(self, ends: Callable[[], bool]) -> None:
         """Verify all checksums of a machine that has any. If one is wrong, ``damage`` is set."""
-        if self.is_open and self.damage is None and self.applier.program.library:
+        if self.is_open and self.damage is None and self._engine is not None:
             with self._noticing_damage():
-                patiently(partial(self._comparing._verify, lambda: self.closing or ends()))
+                patiently(partial(self._engine._verify, lambda: self.closing or ends()))
 
     def _commit(self, snapshot_index: int, batch: Batch) -> None:
         if self.closing:  # The directory may have a new node by now.
@@ -319,7 +334,7 @@ class DiskState(Generic[C, R]):
             return
         position = self.position = _position_of(last)
         if position.index > self.stored.index:
-            applier, marks = self.applier, batch.marks if self._compares else None
+            applier, marks = self.applier, None if self._comparing is None else batch.marks
             fields = self._home, self.stored.index, position, applier.version, self._executed, batch.enqueued
             bookmark = encode_bookmark(Bookmark(*fields, marks, applier.program.build))
             with self._committing:

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from .....base.logs import get_logger
 from .....base.units import SECOND
 from .....outbox.health.facts import Rewrite
 from .....raft.node.loop import RaftLoop
 from .....raft.node.observers import LoopObserver
+from ...engine import Engine, NotRewritten
 from .bookmarks import StateDamaged
 from .state import DiskState
 
@@ -26,25 +27,16 @@ QUERIES_WAIT_S = 30.0
 """How long a rewritten file waits for the queries that still read the old one. Then it is discarded."""
 
 
-class NotRewritten(Exception):
-    """The machine goes on with its file as it was."""
-
-
-class FileFacts(NamedTuple):
-    size_bytes: int
-    rewritten_at: int
-    is_idle: bool
-
-
 class Upkeep(LoopObserver):
     def __init__(
         self,
         state: DiskState[Any, Any],
+        engine: Engine,
         loop: RaftLoop,
         run: Callable[[Callable[[], bool], Callable[[bool], None]], None],
     ) -> None:
         """``run`` queues a job for the machine's thread."""
-        self._machine, self._state, self._loop, self._run = state._comparing, state, loop, run
+        self._machine, self._state, self._loop, self._run = engine, state, loop, run
         self._look_at, self._erase_at = loop.now() + LOOK_EVERY_NS, loop.now() + ERASE_EVERY_NS
         self._is_queued = False
         self.rewrite: Rewrite | None = None

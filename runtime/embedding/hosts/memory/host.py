@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
+from .....api.status import Check
 from .....base.errors import ConfigurationError, NotFound, SnapshotFailed
 from .....raft.core.entry import Entry, Snapshot
 from .....raft.node.apply.staging import Captured, OnCaptured
@@ -14,7 +15,8 @@ from .....storage.failures import out_of_descriptors
 from .....storage.shortage import shortage_behind
 from ...applying.batches import Batch, Job, reaches_point, run_batch
 from ...applying.snapshot_head import Position
-from ..interface import Answer, Query, Site
+from ...applying.trials import Trial, Tried
+from ..interface import Answer, Clearance, Query, Site
 from .state import EmbeddedMachine, Prepared
 
 STRIDE_ENTRIES = 16
@@ -23,8 +25,10 @@ STRIDE_ENTRIES = 16
 
 class MemoryHost:
     keeps_files = False
-    damage = rewrite = None
+    damage = rewrite = state_space = None
     batch_ns = BUDGET_NS
+    entry_ns_min = 0
+    refusal = ""
     adopted_is_whole = True
     is_closing = False
     is_empty = True
@@ -38,6 +42,22 @@ class MemoryHost:
     @property
     def snapshot_bytes(self) -> int:
         return self.applier.snapshot_bytes
+
+    @property
+    def stuck_queries(self) -> list[str]:
+        return []
+
+    def query_counts(self) -> dict[str, int]:
+        return {}
+
+    def file_bytes(self) -> dict[str, int]:
+        return {}
+
+    def checks(self) -> dict[str, Check]:
+        return {}
+
+    def admit(self, size: int) -> None:
+        pass
 
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
         return self.applier.prepare(chunks)
@@ -84,7 +104,7 @@ class MemoryHost:
         applier, batch = self.applier, Batch(job.entries[-1].index)
         apply = applier.apply if applier.intercept is None else self._intercepted
         try:
-            run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES)
+            run_batch(applier, job, batch, apply, lambda scan: None, STRIDE_ENTRIES, isolates_migrations=False)
             if reaches_point(job, batch):
                 batch.digest = applier.state_digest()
         except Exception as error:
@@ -104,7 +124,10 @@ class MemoryHost:
     def _intercepted(self, entry: Entry) -> bytes:
         return (self.applier.intercept or self.applier.apply)(entry)
 
-    def capture(self, whole: bool, done: OnCaptured) -> None:
+    def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None:
+        raise AssertionError("only a SqliteMachine can run proposals on the leader")
+
+    def capture(self, whole: bool, clearance: Clearance, done: OnCaptured) -> None:
         try:
             outcome: Captured | SnapshotFailed = Captured(self.applier.snapshot())
         except SnapshotFailed as error:

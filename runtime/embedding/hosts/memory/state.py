@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import inspect
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
 
+from .....api.proposals.codec import Codec
+from .....api.proposals.envelope import Delivery, Envelope
 from .....base.errors import SnapshotFailed
 from .....raft.core.entry import Entry
 from .....raft.node.apply.machines import PreparingMachine
-from ...applying.applier import ProposalApplier, own_bytes
+from ...applying.applier import USUAL, ProposalApplier, own_bytes
 from ...applying.dedupe import Ids
 from ...applying.error_text import short_text
+from ...applying.program import Policy
 from ...applying.snapshot_head import Head, read_head, write_head
+from ...protocols import AnyMachine
 from .preparing import prepare_state
 
 C = TypeVar("C")
@@ -32,6 +37,38 @@ class EmbeddedMachine(ProposalApplier[C, R]):
     """Whether the application's chunks can be read only on the node's loop, as those of a ``sqlite3`` cursor."""
     intercept: Callable[[Entry], bytes] | None = None
     """Called instead of :meth:`apply`, until a snapshot replaces the state."""
+
+    def __init__(
+        self, machine: AnyMachine[C, R], commands: Codec[C], results: Codec[R], policy: Policy = USUAL
+    ) -> None:
+        super().__init__(machine, commands, results, policy)
+        self._undone: list[int] = []
+        """As ``Head.undone``."""
+
+    def _note_undone(self, index: int) -> None:
+        self._undone += [index] if self._undone else [0, index]
+
+    def was_applied(self, index: int, envelope: Envelope) -> bool | None:
+        if (tracked := super().was_applied(index, envelope)) is not None or isinstance(envelope, Delivery):
+            return tracked
+        # This node has the entry from a snapshot, so only what that holds can tell.
+        if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.premature):
+            return False
+        if self._undone and index < self._undone[0]:
+            return None
+        if not envelope.operation_id or envelope.retention is None:
+            return True
+        return self.ids.was_applied(envelope.operation_id, index)
+
+    def log_starts_at(self, index: int) -> None:
+        if len(self._undone) > 1 and self._undone[1] < index:
+            self._undone = [index, *self._undone[bisect_left(self._undone, index, 1) :]]
+        if self._unapplied:
+            super().log_starts_at(index)
+
+    def continue_from(self, head: Head | None, ids: Ids) -> None:
+        super().continue_from(head, ids)
+        self._undone = list(head.undone or ()) if head else []
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""

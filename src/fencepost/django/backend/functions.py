@@ -7,11 +7,12 @@ from typing import Any
 
 from django.db.backends.sqlite3._functions import register
 
+from ...runtime.embedding.sqlite.preparing import Preparation
 from ...runtime.embedding.sqlite.statements import refused
 from ...runtime.embedding.sqlite.writer import Writer
 
 
-def add(hook: Any) -> None:
+def add(hook: Preparation) -> None:
     db = hook._open()
 
     def define(name: str, count: int, function: Any, deterministic: bool = False) -> None:

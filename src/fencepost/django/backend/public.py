@@ -6,11 +6,12 @@ import inspect
 import sqlite3
 from collections.abc import Callable, Sequence
 from functools import update_wrapper
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ...base.errors import ConfigurationError
 from ...runtime.embedding.machine_codecs import _function_of
 from ...runtime.embedding.protocols import ApplyContext
+from ...runtime.embedding.sqlite.preparing import Preparation
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -51,4 +52,4 @@ def add_django_functions(db: sqlite3.Connection) -> None:
     """The ``on_connect`` of a :class:`SqliteMachine` that runs Django. It adds the functions that Django's SQL uses."""
     from . import functions
 
-    functions.add(db)
+    functions.add(cast(Preparation, db))

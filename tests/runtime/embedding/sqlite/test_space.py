@@ -11,9 +11,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from fencepost.runtime.embedding.engine import NotRewritten
 from fencepost.runtime.embedding.hosts.disk.bookmarks import StateDamaged
 from fencepost.runtime.embedding.hosts.disk.sharing import SharedUse
-from fencepost.runtime.embedding.hosts.disk.upkeep import NotRewritten
 from fencepost.runtime.embedding.sqlite import database, rewriting, space
 
 from .support import CONTEXT, EVERY_KIND, FILLING, SCHEMA, add, batch, column, numbers, opened, script, slices

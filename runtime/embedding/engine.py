@@ -1,0 +1,75 @@
+"""What a node needs of a ``SqliteMachine``, beyond the methods of every machine on disk."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple
+
+from .hosts.disk.inbox import Inbox
+from .protocols import ApplyContext
+
+
+class NotRewritten(Exception):
+    """The machine goes on with its file as it was."""
+
+
+class FileFacts(NamedTuple):
+    size_bytes: int
+    rewritten_at: int
+    is_idle: bool
+
+
+class Engine(ABC):
+    """A machine that runs the application's functions on its own database, and undoes a proposal that raises.
+
+    The names are private, because the class that has them is public.
+    """
+
+    _annotated_apply: Callable[..., Any]
+    _steps: Sequence[str | Callable[..., object]]
+    _on_connect: Callable[..., object] | None
+    _digest: Callable[..., bytes] | None
+    _library: str
+    _compares: bool
+    _on_leader: bool
+
+    @abstractmethod
+    def _written(self) -> int:
+        """A 64-bit hash of the rows that the latest ``apply`` or ``migrate`` wrote, or 0 if there are none."""
+
+    @abstractmethod
+    def _scan(self, table: str, after: bytes) -> tuple[int, tuple[str, bytes] | None]:
+        """A 64-bit hash of one slice, and the arguments for the next. A pass begins with ``("", b"")``."""
+
+    @abstractmethod
+    def _notice_edit(self) -> bool:
+        """Whether another program may have written to the file since the last call."""
+
+    @abstractmethod
+    def _verify(self, ends: Callable[[], bool]) -> None: ...
+
+    @abstractmethod
+    def _recording(self, bytes_max: int, *, migration: int = 0) -> AbstractContextManager[Callable[[], bytes]]:
+        """Roll back all that is applied in this block. The function returns the script of the latest call."""
+
+    @abstractmethod
+    def _replay(self, context: ApplyContext, script: bytes) -> None: ...
+
+    @abstractmethod
+    def _replay_migration(self, context: ApplyContext, data: bytes) -> None: ...
+
+    @abstractmethod
+    def _inbox_for_copies(self) -> Inbox | None: ...
+
+    @abstractmethod
+    def _tidy(self, *, erases: bool) -> bool:
+        """Do one short step of upkeep, and return whether more is to be done."""
+
+    @abstractmethod
+    def _file(self) -> FileFacts: ...
+
+    @abstractmethod
+    def _rewrite(self, index: int, ends: Callable[[], bool], alone: Callable[[], AbstractContextManager[None]]) -> None:
+        """Replace the file by one without free pages. ``alone`` keeps queries out. Raises :class:`NotRewritten`."""
