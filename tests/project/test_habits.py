@@ -87,6 +87,7 @@ runtime/embedding/calls/owner_loop.py::call: self._owner_loop
 
 KINDS = re.compile(r"\b(DiskStateMachine|SqliteMachine|Engine|Log|EmbeddedMachine|DiskApplier|DiskHost|MemoryHost)\b")
 KIND_FLAGS = re.compile(r"_?(is_)?(on_disk|in_memory|keeps_files)")
+PROBE = re.compile(r"attr\([\w.]*(machine|host), '_[a-z]")
 _FUNCTIONS = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -172,9 +173,8 @@ def questions_of_kind(source: Source) -> Iterator[str]:
         called, arguments = _name(node), node.args
         if called in ("isinstance", "issubclass") and KINDS.search(ast.unparse(arguments[1])):
             yield _place(file, function, node)
-        elif called in ("hasattr", "getattr") and arguments and _name(arguments[0]).endswith(("machine", "host")):
-            if re.match("'_[a-z]", ast.unparse(arguments[1])):
-                yield _place(file, function, ast.Call(node.func, arguments[:2], []))
+        elif called in ("hasattr", "getattr") and PROBE.search(ast.unparse(node)):
+            yield _place(file, function, ast.Call(node.func, arguments[:2], []))
     flags = set()
     for file, function, node in source.of(ast.If | ast.IfExp | ast.BoolOp):
         for test in node.values if isinstance(node, ast.BoolOp) else [node.test]:
