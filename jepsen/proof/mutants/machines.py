@@ -65,7 +65,7 @@ MUTANTS = (
     _mutant(
         "subscribers get rejected commands",
         ProposalApplier.was_applied,
-        "return self._unapplied[at : at + 1] != [index] if 0 < self._tracked_from <= index else None",
+        "return self._was_tracked_as_applied(index)",
         "return True",
     ),
     _mutant(

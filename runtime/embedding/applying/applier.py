@@ -492,6 +492,9 @@ class ProposalApplier(Generic[C, R]):
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
         """Whether the past entry at ``index`` reached the application's machine. None if this node cannot tell."""
+        return self._was_tracked_as_applied(index)
+
+    def _was_tracked_as_applied(self, index: int) -> bool | None:
         at = bisect_left(self._unapplied, index)
         return self._unapplied[at : at + 1] != [index] if 0 < self._tracked_from <= index else None
 

@@ -49,7 +49,7 @@ class EmbeddedMachine(ProposalApplier[C, R]):
         self._undone += [index] if self._undone else [0, index]
 
     def was_applied(self, index: int, envelope: Envelope) -> bool | None:
-        if (tracked := super().was_applied(index, envelope)) is not None or isinstance(envelope, Delivery):
+        if (tracked := self._was_tracked_as_applied(index)) is not None or isinstance(envelope, Delivery):
             return tracked
         # This node has the entry from a snapshot, so only what that holds can tell.
         if index in self._undone[1:] or (index in self.skip_entries and index not in self.orders.premature):
