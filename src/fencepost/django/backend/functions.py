@@ -29,4 +29,4 @@ def add(hook: Preparation) -> None:
 
     with closing(sqlite3.connect(":memory:")) as plain:  # Django asks it which functions SQLite lacks.
         register(SimpleNamespace(create_function=define, create_aggregate=hook.create_aggregate, execute=plain.execute))
-    db.has_django_functions = True
+    vars(db)["has_django_functions"] = True
