@@ -14,12 +14,14 @@ from ....base.errors import StorageError
 from ....storage.shortage import shortage_behind
 from .connection import Connection, Cursor, Run
 from .statements import has_word, refused
+from .tables import INTERNAL
 from .writer import Writer
 from .written import MODULUS
 
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 _MAY_WRITE = re.compile("UPDATE|DELETE", re.IGNORECASE)
 _EXECUTE = sqlite3.Cursor.execute
+_VIRTUAL_TABLES = f"SELECT name FROM sqlite_master WHERE type = 'table' AND NOT rootpage{INTERNAL}"
 _OTHER_ROWS = (
     "it has written other rows than on the leader; write only through db and its cursors, "
     "and keep the functions of on_connect deterministic"
@@ -55,6 +57,7 @@ class Recording:
         self._running: tuple[str, Any] | None = None
         """The statement that writes at this moment, and its values."""
         self._has_hash = True
+        self._virtual_tables = db.closed_tables = {name.lower() for (name,) in db.own(_VIRTUAL_TABLES).fetchall()}
 
     def take(self) -> bytes:
         """Return the script of the latest loan, and begin the next one."""
@@ -80,6 +83,7 @@ class Recording:
             self._running = sql, (parameters := _adapted(parameters))
         else:
             parameters = self._each_of(sql, parameters)
+        db.closed_tables = ()
         try:
             Connection.run(db, method, cursor, sql, parameters)
         except sqlite3.ProgrammingError:  # The statement has not begun, for example because its cursor is closed.
@@ -89,6 +93,8 @@ class Recording:
             # The application may catch the error, and a statement that fails can keep a part of its rows.
             self._add(fails=True)
             raise
+        finally:
+            db.closed_tables = self._virtual_tables
         self._add(fails=False)
         return cursor
 

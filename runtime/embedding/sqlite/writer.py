@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
@@ -93,6 +93,8 @@ class Writer(Connection):
         self.written = Written(self)
         self.recorded: list[tuple[str, Any, bool]] = []
         """The statements that a ``Recording`` has taken down in this loan."""
+        self.closed_tables: Collection[str] = ()
+        """The virtual tables, while a trial runs and no statement is being recorded."""
         try:
             TEMPORARY.claim(self, path.parent)
             sqlite3.Connection.setlimit(self, sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, VARIABLES_MAX)
@@ -163,7 +165,7 @@ class Writer(Connection):
 
     def discard(self) -> None:
         """Roll the batch back, if one is open, and with it whatever has made it fail."""
-        self.failure = None
+        self.failure, self.closed_tables = None, ()
         if self.in_transaction:
             self._control("ROLLBACK")
 
@@ -423,6 +425,9 @@ class Writer(Connection):
             return None
         if action in (sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_DROP_TABLE):
             self._altered = detail or name
+        if action in _WRITING and name in self.closed_tables:
+            # The write would not be recorded. In an ordinary table the replay notices that, by the hash of the rows.
+            return refused(f"writing {name} through a cursor that is not from db", "only db's cursors are recorded")
         if self.is_migrating and action in _WRITING:
             self._touched.add(name)
         if action == sqlite3.SQLITE_FUNCTION and self._rules < 2 and detail in self.added:

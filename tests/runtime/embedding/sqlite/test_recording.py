@@ -177,6 +177,18 @@ def test_a_replay_that_differs_changes_nothing(command, cause, tmp_path):
         assert column(machine, "SELECT k || v FROM t") == ["5old"]
 
 
+def test_a_virtual_table_is_written_only_through_a_cursor_that_records(tmp_path):
+    def command(db):
+        db.execute("INSERT INTO words VALUES ('recorded')")
+        sqlite3.Cursor(db).execute("INSERT INTO Words VALUES ('lost')")
+
+    with opened(tmp_path / "db", SCHEMA) as machine:
+        with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+            record(machine, command)
+        script, rows = record(machine, lambda db: db.execute("INSERT INTO words VALUES ('kept')"))
+        assert replayed(machine, script) == rows
+
+
 def test_a_function_may_write_within_a_query_but_not_within_a_write(tmp_path):
     def hook(db):
         db.create_function("note", 0, lambda: machine._database.writer.execute("INSERT INTO audit VALUES (0)").rowcount)
