@@ -57,12 +57,8 @@ def test_restore_prints_the_way_to_the_release_and_is_no_drill(tmp_path, backup)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("file", "options", "answer", "is_restored"),
-    [("FILE", "", "n", False), ("FILE", "", "y", True), ("-", "", "n", False), ("-", "", "y", True)]
-    + [("FILE", each, "", True) for each in ("--yes", "--hold")],
-)
-def test_restore_without_a_hold_asks_at_a_terminal(tmp_path, backup, file, options, answer, is_restored):
+@pytest.mark.parametrize(("file", "options"), [("FILE", ""), ("-", ""), ("FILE", "--hold")])
+def test_restore_without_a_hold_warns_and_does_not_stop_a_script_at_a_terminal(tmp_path, backup, file, options):
     line = f"{shlex.join(PROGRAM)} snapshot restore {file.replace('FILE', backup)} new --node n1 {options}"
     line = f"cat {backup} | {line}" if file == "-" else line
     session = [
@@ -74,14 +70,14 @@ def test_restore_without_a_hold_asks_at_a_terminal(tmp_path, backup, file, optio
     terminal, inner = pty.openpty()
     with subprocess.Popen(session, stdin=inner, cwd=tmp_path, env=environment()) as process:
         os.close(inner)
-        os.write(terminal, f"{answer}\n".encode())
+        os.write(terminal, b"n\n")  # A question would get this answer.
         shown = b""
         with suppress(OSError):  # Linux ends a terminal's output with an error.
             while chunk := os.read(terminal, 4096):
                 shown += chunk
     os.close(terminal)
-    assert (b"Restore anyway?" in shown, process.returncode == 0) == (bool(answer), is_restored), shown
-    assert (tmp_path / "new").exists() == is_restored
+    assert (process.returncode, (tmp_path / "new").exists()) == (0, True), shown
+    assert (b"without --hold" in shown) == (not options)
 
 
 def test_recovery_keeps_a_hold_and_a_drill(tmp_path, backup):
