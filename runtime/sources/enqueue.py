@@ -10,11 +10,10 @@ from functools import partial
 from uuid import UUID
 
 from ...base import values
-from ...base.errors import CommandInvalid, ConfigurationError, OperationIdReused
+from ...base.errors import CommandInvalid, ConfigurationError
 from ...base.metadata import plain_metadata
 from ...base.times import moment_ns
 from ...base.tracing import current_trace
-from ...outbox.health.findings import AFTER_CANCELLATION
 from ...outbox.state import codec
 from ...transport.client.command import Command, converted
 from ..embedding.applying.enqueuing import add_cancellation, add_command, commands_in
@@ -104,8 +103,7 @@ def enqueued(connection: object) -> list[Command]:
     """The commands in the outbox table that this connection sees, oldest first, as a node would read them.
 
     Cancelled commands are left out. Takes the same connections as ``enqueue``, and so also an :class:`ApplyContext`.
-    Raises :class:`CommandInvalid` for an invalid row, and :class:`OperationIdReused` for one that comes after the
-    cancellation of its id.
+    Raises :class:`CommandInvalid` for an invalid row.
     """
     return commands_in(connection) if isinstance(connection, ApplyContext) else run(connection, _list)
 
@@ -200,8 +198,5 @@ def _list(database: Database) -> Steps[list[Command]]:
     selected = ", ".join(f"CAST({column} AS text) AS c{number}" for number, column in enumerate(columns))
     rows = yield f"SELECT {selected} FROM fencepost_outbox ORDER BY id", ()
     cancelled = {row[0] for row in rows if row[1:3] == CANCELLATION}
-    for name, last in {row[0]: row for row in rows if row[0] in cancelled}.items():
-        if last[1:3] != CANCELLATION:
-            raise OperationIdReused(f"operation id {name!r} {AFTER_CANCELLATION}", next_step="use a new id")
     commands = [command_of(Row(0, 0, *row)) for row in rows if row[0] not in cancelled]
     return [Command(*each, metadata=each.metadata or None) for each in commands]

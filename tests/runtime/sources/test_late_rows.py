@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from fencepost import OperationIdReused, enqueue, enqueue_cancel
+from fencepost import enqueue, enqueue_cancel
 from fencepost.api.commands import CancelCommand
 from fencepost.base.units import SECOND
 from fencepost.runtime.sources.handler_rows import REDONE
@@ -155,14 +155,11 @@ async def test_row_is_compared_with_a_cancellation_in_another_source_that_is_rea
             await (refuses_one_row if is_late else emptied)(shop)
 
 
-async def test_enqueued_raises_for_a_late_row(shop):
+async def test_enqueued_leaves_out_a_late_row(shop):
     with transaction(shop) as connection:
         subscribe(connection)
         enqueue_cancel(connection, "renew")
         subscribe(connection)
-        with pytest.raises(OperationIdReused, match="after its cancellation"):
-            enqueued(connection)
-        enqueue_cancel(connection, "renew")
         assert enqueued(connection) == []
 
 
