@@ -247,7 +247,7 @@ def _csv_rows(
                 yield number, CommandInvalid("the CSV row has a value in a column without a name")
             else:
                 row = {name: cell for name, cell in zip(names, cells, strict=True) if name and name not in left_out}
-                if is_results_file and STATE_COLUMN in names:
+                if is_results_file:
                     row = EarlierResult(row)
                     row.state = cells[names.index(STATE_COLUMN)].strip()
                 yield number, row

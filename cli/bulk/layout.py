@@ -40,9 +40,9 @@ class Table(NamedTuple):
 
     @property
     def result_positions(self) -> set[int]:
-        """Where the columns of a results file are. One such name alone is taken for a column of the user's own."""
-        found = {at for at, name in enumerate(self.header) if name in RESULT_COLUMNS}
-        return found if len(found) > 1 else set()
+        """Where the columns of a results file are. A file that lacks any of them has columns of the user's own."""
+        is_results_file = {*RESULT_COLUMNS} <= {*self.header}
+        return {self.header.index(name) for name in RESULT_COLUMNS} if is_results_file else set()
 
 
 @dataclass(slots=True)

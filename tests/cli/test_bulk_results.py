@@ -118,16 +118,15 @@ def test_empty_rows_keep_the_numbers_of_the_others(payouts, tmp_path):
 @pytest.mark.parametrize(
     ("added", "options", "kept"),
     [
-        ("fencepost_id,fencepost_state", (), []),
-        ("fencepost_id,note", (), ["fencepost_id", "note"]),
-        ("fencepost_id,fencepost_state", ("--id-field", "fencepost_id"), ["fencepost_id"]),
+        (RESULT_COLUMNS, (), []),
+        (RESULT_COLUMNS, ("--id-field", "fencepost_id"), ["fencepost_id"]),
+        (RESULT_COLUMNS[:3], (), RESULT_COLUMNS[:3]),
     ],
 )
 def test_which_columns_of_a_results_file_are_left_out(payouts, tmp_path, added, options, kept):
     name = f"left{len(kept)}"
-    assert (
-        bulk(payouts, write(tmp_path / "in.csv", [f"id,payee,cents,{added}", f"{name},a,1,{name},x"]), *options)[0] == 0
-    )
+    lines = [",".join(("id,payee,cents", *added)), f"{name},a,1" + f",{name}" * len(added)]
+    assert bulk(payouts, write(tmp_path / "in.csv", lines), *options)[0] == 0
     assert json.loads(payouts.get(name)["payload"]).keys() == {"id", "payee", "cents", *kept}
 
 
