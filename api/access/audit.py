@@ -34,25 +34,18 @@ class Audit:
         self._counted: Counter[tuple[Caller, str, str]] = Counter()
 
     def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str, reply: Any = None) -> None:
-        """A request about many commands is logged with the outcome that its ``reply`` gives for each."""
-        shown = {
-            name: without_tokens(str(parameters[name])[:_VALUE_CHARACTERS])
-            for name in _PARAMETERS
-            if parameters.get(name)
-        }
-        ids = parameters.get("ids") if method.startswith("command.") else None
+        """A request about many commands is logged as one about each, with the outcome that ``reply`` gives for it."""
+        shown = {name: _text(parameters[name]) for name in _PARAMETERS if parameters.get(name)}
+        ids = parameters.get("ids") if method.endswith("_many") else None
         if not ids or not isinstance(ids, list):
             _line(caller, method, outcome, parameters=shown)
             return
-        by_outcome = {outcome: ids[:IDS_MAX]}
-        if reply and "decisions" in reply:
-            by_outcome[outcome] = [each["id"] for each in reply["decisions"]]
-            for error in reply["errors"]:
-                by_outcome.setdefault(error["code"], []).append(error["id"])
-        for ending, concerned in by_outcome.items():
-            named = [without_tokens(str(each)[:_VALUE_CHARACTERS]) for each in concerned]
-            for start in range(0, len(named), IDS_PER_LINE):
-                _line(caller, method, ending, parameters=shown, ids=named[start : start + IDS_PER_LINE])
+        outcomes = [(each, outcome) for each in ids[:IDS_MAX]]
+        if reply:
+            outcomes = [(each["id"], outcome) for each in reply["decisions"]]
+            outcomes += [(each["id"], each["code"]) for each in reply["errors"]]
+        for operation_id, ending in outcomes:
+            _line(caller, method, ending, parameters={"id": _text(operation_id), **shown})
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
         """The operation ids, by resource, that the next audit lines will list for ``caller``. Append new ids here."""
@@ -61,7 +54,8 @@ class Audit:
 
     def count(self, caller: Caller, method: str, outcome: str, count: int) -> None:
         self._flush_later()
-        self._counted[caller, method, outcome] += count
+        # A denial ends a cancellation of many commands at its first step.
+        self._counted[caller, method.replace("begin_cancel", "cancel"), outcome] += count
 
     def _flush_later(self) -> None:
         if self._timer is None:
@@ -81,8 +75,13 @@ class Audit:
         self._counted.clear()
 
 
+def _text(value: object) -> str:
+    return without_tokens(str(value)[:_VALUE_CHARACTERS])
+
+
 def _line(caller: Caller, method: str, outcome: str, **fields: Any) -> None:
     principal, remote = caller
+    method = method.removesuffix("_many")  # Users' alerts match the name of the request about one command.
     if principal.kind == "certificate":
         fields["serial"] = principal.key
     _LOG.info("audit", principal=str(principal), remote=remote, method=method, outcome=outcome, **fields)

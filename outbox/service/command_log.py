@@ -15,14 +15,13 @@ from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from .. import failures
 from ..state.changes import Changes
-from ..state.codec import CANCEL
 from ..state.command_state import CommandState
 from ..state.follow_ups import origin_of
 from ..state.on_end import is_timer
 from ..state.record import CommandRecord
 
 LINES_A_TURN = 64
-"""The most lines that are written in one turn of the loop."""
+"""How many lines are written in one turn of the loop, unless thousands wait."""
 WAITING_MAX = 20_000
 """Lines buffered for a slow log. Further lines are dropped and counted."""
 LINES_A_SECOND = 100
@@ -40,8 +39,7 @@ class Lines(StrEnum):
 
     ALL = "all"
     SOME = "some"
-    """Every unsuccessful command, and successes up to a rate limit. Beyond it, commands that are cancelled together
-    share a line."""
+    """Every unsuccessful command, and successes up to a rate limit."""
     UNSUCCESSFUL = "unsuccessful"
     NONE = "none"
 
@@ -68,27 +66,17 @@ class CommandLog(LoopObserver):
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
         self._allowed_at = now
         limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
-        together: dict[int, list[CommandRecord]] = {
-            index: [] for kind, commands, index in changes.changed if kind == CANCEL and len(commands) > 1
-        }
         for command in changes.settled:
             success = command.state is succeeded or _is_cancelled_timer(command.state, command.resource, command.effect)
             if (success and unwanted) or command.rows[-1].index <= self._replayed_to:
                 continue
-            is_routine = success or (command.state is CommandState.CANCELLED and command.rows[-1].index in together)
-            is_beyond_limit = is_routine and limited and self._allowed < 1
-            if is_beyond_limit and not success:
-                together[command.rows[-1].index].append(command)
-            elif is_beyond_limit or len(self._waiting) >= WAITING_MAX:
+            if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
                 self._left_out += 1
                 if self._left_out == 1:
                     self._report_skipped(now)
             else:
-                self._allowed -= is_routine and limited
+                self._allowed -= success and limited
                 self._keep(command)
-        for commands in filter(None, together.values()):
-            ids, first = [each.operation_id for each in commands], commands[0]
-            _LOG.warning("commands_cancelled", resource=first.resource, error=first.error, ids=ids)
         self._report_skipped(now)
 
     def _keep(self, command: CommandRecord) -> None:
@@ -102,7 +90,8 @@ class CommandLog(LoopObserver):
             self._loop.soon(self._write)
 
     def _write(self) -> None:
-        for _ in range(min(LINES_A_TURN, len(self._waiting))):
+        # A cancellation of many commands adds hundreds of lines in each turn, and none of them may be dropped.
+        for _ in range(min(max(LINES_A_TURN, len(self._waiting) // 32), len(self._waiting))):
             _write(self._waiting.popleft())
         if self._waiting:
             self._loop.soon(self._write)

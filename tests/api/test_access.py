@@ -285,14 +285,22 @@ def test_resume_and_retry_need_the_operate_permission_and_are_audited(world, met
     assert {each["outcome"]: each.get("parameters") for each in lines} == {"PERMISSION_DENIED": None, "ok": parameters}
 
 
-def test_the_audit_names_every_id_of_a_request_about_many_commands(world):
+def audited_commands(world):
+    lines = [each for each in world.logged("audit") if each["method"].startswith("command.")]
+    return [(each["method"], each["outcome"], each.get("parameters")) for each in lines]
+
+
+def test_the_audit_has_a_request_about_many_commands_as_one_about_each(world):
     ids = [f"{number:0>256}" for number in range(300)]
-    assert (
-        Caller(world, world.leader(), "read", "submit").call("command.cancel_many", ids=ids).code == "PERMISSION_DENIED"
-    )
     Caller(world, world.active_leader(), "operate").call("command.cancel_many", ids=ids)
-    lines = [each for each in world.logged("audit") if "ids" in each]
-    assert [(each["outcome"], name) for each in lines for name in each["ids"]] == [("NOT_FOUND", name) for name in ids]
+    assert audited_commands(world) == [("command.cancel", "NOT_FOUND", {"id": name}) for name in ids]
+
+
+@pytest.mark.parametrize("method", ["command.cancel_many", "command.begin_cancel"])
+def test_the_audit_has_a_denied_cancellation_of_many_commands_under_the_name_for_one(world, method):
+    assert Caller(world, world.leader(), "read", "submit").call(method).code == "PERMISSION_DENIED"
+    world.advance(0.2)
+    assert audited_commands(world) == [("command.cancel", "PERMISSION_DENIED", None)]
 
 
 def test_the_audit_calls_only_those_commands_ok_that_were_changed(world):
@@ -303,8 +311,10 @@ def test_the_audit_calls_only_those_commands_ok_that_were_changed(world):
     operator = Caller(world, leader, "operate")
     operator.call("command.redrive_many", ids=["waits", "skipped"])
     operator.call("command.cancel_many", ids=["unknown", "waits"])
-    assert [(each["outcome"], each["ids"]) for each in world.logged("audit") if "ids" in each] == [
-        *(("WRONG_STATE", ["waits"]), ("ok", ["waits"]), ("NOT_FOUND", ["unknown"])),
+    assert audited_commands(world) == [
+        ("command.redrive", "WRONG_STATE", {"id": "waits"}),
+        ("command.cancel", "ok", {"id": "waits"}),
+        ("command.cancel", "NOT_FOUND", {"id": "unknown"}),
     ]
 
 

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from fencepost.api.many import IDS_MAX
 from fencepost.base.token import FencingToken
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.handlers import Retryable
@@ -19,6 +20,7 @@ from fencepost.outbox.service.command_log import (
     LINES_A_SECOND,
     LINES_AT_ONCE,
     REPORT_INTERVAL_NS,
+    WAITING_MAX,
     CommandLog,
     Lines,
     line_of,
@@ -130,16 +132,17 @@ def test_many_log_lines_are_spread_over_loop_iterations_and_flushed_on_stop() ->
     assert [line["id"] for line in events(logs)] == [f"op{number}" for number in range(200)]
 
 
-def test_commands_that_are_cancelled_together_share_a_line_beyond_the_limit_unless_they_go_in_doubt() -> None:
-    loop, cancel = Loop(), Cancel("", TOKEN, False, "")
-    log = CommandLog(loop, Lines.SOME)
-    many = [*(ended(number, CommandState.CANCELLED) for number in range(2000)), ended(-1, CommandState.IN_DOUBT)]
+@pytest.mark.slow
+def test_commands_that_are_cancelled_together_get_a_line_each() -> None:
+    loop = Loop()
+    log, entry = CommandLog(loop, Lines.SOME), replace(END, data=encode(Many.of(Cancel("", TOKEN, False, ""), [])))
+    many = [ended(number, CommandState.CANCELLED) for number in range(IDS_MAX)]
     with capture_logs() as logs:
-        log.commands_changed(changes_of([replace(END, data=encode(Many.of(cancel, [])))], [many]))
-        log.commands_changed(changes_of([replace(END, data=encode(cancel))], [[ended(-2, CommandState.CANCELLED)]]))
+        for _ in range(turns := 2 * WAITING_MAX // IDS_MAX):
+            log.commands_changed(changes_of([entry], [many]))
+            loop.turn()
         loop.turns()
-    assert [line["id"] for line in logs if "id" in line][LINES_AT_ONCE:] == ["op-1", "op-2"]
-    assert [line["ids"] for line in logs if "ids" in line] == [[each.operation_id for each in many[LINES_AT_ONCE:-1]]]
+    assert [line["id"] for line in events(logs)] == [each.operation_id for each in many] * turns
 
 
 @pytest.mark.parametrize("state", [CommandState.SUCCEEDED, CommandState.DEAD])
