@@ -1,4 +1,4 @@
-"""A rolling upgrade from the last release, under load and as docs/upgrade.md has it, raises no alarm."""
+"""A rolling upgrade from the last releases, under load and as docs/upgrade.md has it, raises no alarm."""
 
 import asyncio
 import json
@@ -9,6 +9,7 @@ import sys
 from collections import Counter
 from contextlib import closing, suppress
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -20,21 +21,34 @@ from fencepost.raft.core.level import SUPPORTED_LEVEL
 from ..deploy.files import tool
 from ..waiting import eventually_async
 from .releases import ALARM, RELEASES, SNAPSHOTS, digests_agree, install, lead
-from .support import LEDGER, STEADY, command, on_every_node, read_table
+from .support import STEADY, command, on_every_node, read_table
 
 pytestmark = pytest.mark.endure
 
-RELEASE = RELEASES["0.6.0"]
 PROGRAM = Path(__file__).with_name("upgraded_program.py")
 SOURCE = '[sources.app]\nkind = "sqlite"\npath = "shop.db"\n'
+LEDGER = """
+[resources.ledger]
+kind = "sqlite"
+path = "ledger.db"
+schema = "CREATE TABLE IF NOT EXISTS entries (operation TEXT); CREATE TABLE IF NOT EXISTS endings (operation TEXT)"
+effects.credit.sql = "INSERT INTO entries VALUES (:operation_id)"
+effects.credit.on_end = {resource = "ledger", effect = "settle"}
+effects.settle.sql = "INSERT INTO endings VALUES (:command_id)"
+"""
 DEFINITIONS = {"server": LEDGER + SOURCE, "machine": "", "store": "", "outbox": SOURCE}
 ROWS_AHEAD = 16
 
 
+@pytest.fixture(scope="module", params=["0.6.0", "0.7.0"])
+def release(request):
+    return RELEASES[request.param]
+
+
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    """What to put before a program, so that it runs with the last release."""
-    return "env", f"PYTHONPATH={install(RELEASE.commit, tmp_path_factory.mktemp('release'))}"
+def released(release, tmp_path_factory):
+    """What to put before a program, so that it runs with that release."""
+    return "env", f"PYTHONPATH={install(release.commit, tmp_path_factory.mktemp('release'))}"
 
 
 def insert_rows(path, names):
@@ -65,7 +79,29 @@ async def write_orders(folder, committed, stopping):
     await eventually_async(partial(has_executed, committed), within_s=120, what="every effect", interval_s=0.1)
 
 
-async def upgrade(cluster, new, old_cli, *, has_source):
+async def watch_health(cluster, programs, stopping):
+    """Run the strict check with each program in turn, also while a node is down. Returns the number of checks."""
+    for count, program in enumerate(cycle(programs)):
+        if stopping.is_set():
+            return count
+        await asyncio.to_thread(tool, *program, "check", "health", "--strict", cwd=cluster.folder)
+
+
+async def each_ending_is_reported_once(folder, kind, names):
+    """A keyed handler may be called again, but only under the same id."""
+
+    def reports():
+        if kind == "server":
+            found = Counter(row[0] for row in read_table(folder / "ledger.db", "endings"))
+        else:
+            found = Counter(line.split()[0] for line in set((folder / "thanked").read_text().splitlines()))
+        return found.keys() >= set(names) and found
+
+    found = await eventually_async(reports, within_s=120, what="every follow-up", interval_s=0.5)
+    assert set(found.values()) == {1}
+
+
+async def upgrade(cluster, level, new, old_cli, *, has_source):
     async def healthy_with_leader(node):
         await lead(cluster, node)
         await cluster.all_ready(within_s=60)
@@ -90,7 +126,7 @@ async def upgrade(cluster, new, old_cli, *, has_source):
     if has_source:
         await asyncio.to_thread(tool, *node_command(), *init_source(cluster))
         await healthy_with_leader("n3")
-    assert f"from {RELEASE.level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
+    assert f"from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
     (cluster.folder / "upgraded").touch()
     await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
     await healthy_with_leader("n3")
@@ -110,7 +146,7 @@ def letters_of(cluster, node):
 
 
 async def stores_end_alike(cluster):
-    """Every file has each acknowledged letter with one ending. Those of level 7 also have a time and a timer."""
+    """Every file has each acknowledged letter with one ending. The later ones also have a time and a timer."""
 
     def has_settled():
         rows, *others = (letters_of(cluster, node) for node in cluster.nodes)
@@ -137,9 +173,10 @@ def init_source(cluster):
 
 
 @pytest.mark.parametrize("kind", DEFINITIONS)
-async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released, kind):
-    """A server takes rows from a source. An embedding program has a machine in memory, a store that gets endings, or
-    an outbox and a source. The store has a timer, which it uses with the new rules for SQL once the level has risen.
+async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, release, released, kind):
+    """A server takes rows from a source, and has a follow-up for each. An embedding program has callers on every node,
+    and a machine in memory, a store that gets endings, or an outbox with a source and follow-ups. Once the level has
+    risen, the store also uses a timer and SQL that 0.6.0 refuses.
     """
     new = node_command() if kind == "server" else (sys.executable, "-P", str(PROGRAM), kind, str(os.getpid()))
     old_cli, has_source = (*released, *node_command()), kind in ("server", "outbox")
@@ -150,12 +187,14 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released
     if has_source:
         await asyncio.to_thread(tool, *old_cli, *init_source(cluster))
     cluster.start()
-    await on_every_node(cluster, lambda status: status["feature_level"] == RELEASE.level)
+    await on_every_node(cluster, lambda status: status["feature_level"] == release.level)
     names, stopping = [], asyncio.Event()
     async with asyncio.TaskGroup() as load:
         if has_source:
             load.create_task(write_orders(cluster.folder, names, stopping))
-        await upgrade(cluster, new, old_cli, has_source=has_source)
+        await cluster.all_ready(within_s=60)
+        checks = load.create_task(watch_health(cluster, (old_cli, node_command()), stopping))
+        await upgrade(cluster, release.level, new, old_cli, has_source=has_source)
         stopping.set()
 
     if kind == "store":
@@ -165,8 +204,11 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, released
     if has_source:
         counts = Counter(executed(cluster.folder))
         assert {counts[name] for name in names} == {1}
+        await each_ending_is_reported_once(cluster.folder, kind, names)
     assert cluster.running() == list(cluster.nodes)
     lines = [line for node in cluster.nodes for line in cluster.log_lines(node)]
     # A line without a level is no log event, but for example a traceback.
     alarms = [line for line in lines if line.get("level") not in ("info", "warning") or re.search(ALARM, line["event"])]
     assert alarms == []
+    warnings = Counter(line["event"].split()[0] for line in lines if line["level"] == "warning")
+    print(f"{len(names):,} acknowledged, {checks.result()} strict checks, {len(lines):,} log lines; {dict(warnings)}")

@@ -52,6 +52,8 @@ outbox.database("ledger", connect=partial(sqlite3.connect, CONFIGURATION.with_na
 @outbox.effect(resource="mail")
 async def thank(context: fencepost.EffectContext, ending: fencepost.Ending[dict, None]) -> None:
     assert ending.state == "succeeded"
+    with CONFIGURATION.with_name("thanked").open("a") as thanked:
+        thanked.write(f"{ending.command_id} {context.operation_id}\n")
 
 
 @outbox.effect(resource="ledger", on_end=thank)
