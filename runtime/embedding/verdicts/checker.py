@@ -278,7 +278,9 @@ class Checker(Part):
         if known.build != self._program.build:
             library = f" or SQLite ({self._program.library} here)" if self._program.library else ""
             difference += f", which came from another program{library}"
-        self._has_lost(index, difference, is_firm=known.firm)
+        # Another program explains another outcome of a proposal, so a release of changed logic raises no doubt.
+        is_explained = known.build != self._program.build and index not in self._lookahead.scans
+        self._has_lost(index, difference, is_firm=known.firm or is_explained)
         self.repair.give_way(index, difference)
 
     def outvoted(self, index: int, difference: str) -> None:

@@ -271,7 +271,7 @@ async def test_changed_logic_without_a_version_can_be_rolled_out_under_load():
         assert await fleet.stocks() == {"tea": told[-1]}
         assert {after - before for before, after in pairwise(told)} == {1, 2}
         assert [(await fleet.nodes["n1"].propose("tea", id=str(at))).result for at in range(len(told))] == told
-        assert set(await fleet.findings()) <= {"overruled"}
+        assert await fleet.findings() == {}
 
 
 @simulated
