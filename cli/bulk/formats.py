@@ -247,10 +247,10 @@ def _csv_rows(
                 yield number, CommandInvalid("the CSV row has a value in a column without a name")
             else:
                 row = {name: cell for name, cell in zip(names, cells, strict=True) if name and name not in left_out}
-                if is_results_file and STATE_COLUMN in names:
+                if is_results_file:
                     row = EarlierResult(row)
                     row.state = cells[names.index(STATE_COLUMN)].strip()
-                    row.operation_id = cells[names.index(ID_COLUMN)] if ID_COLUMN in names else ""
+                    row.operation_id = cells[names.index(ID_COLUMN)]
                 yield number, row
     except csv.Error as error:
         layout.unparsed = chain(written, lines)
