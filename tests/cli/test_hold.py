@@ -56,11 +56,20 @@ def test_restore_prints_the_way_to_the_release_and_is_no_drill(tmp_path, backup)
         read_state(RealDisk(), tmp_path / "new" / IDENTITY, IDENTITY, DRILL_FORMAT)
 
 
+TYPED = "set -m; LINE; exit $?"  # Job control is what makes a shell interactive for its commands.
+SCRIPT = "set -m; (LINE; exit $?); exit $?"
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(("file", "options"), [("FILE", ""), ("-", ""), ("FILE", "--hold")])
-def test_restore_without_a_hold_warns_and_does_not_stop_a_script_at_a_terminal(tmp_path, backup, file, options):
+@pytest.mark.parametrize(
+    ("shell", "file", "options", "answer", "is_restored"),
+    [(TYPED, file, "", answer, answer == "y") for file in ("FILE", "-") for answer in "ny"]
+    + [(TYPED, "FILE", each, "", True) for each in ("--yes", "--hold")]
+    + [(SCRIPT, "FILE", "", "", True), (SCRIPT, "-", "", "", True), ("exec LINE", "FILE", "", "", True)],
+)
+def test_restore_without_a_hold_asks_only_if_it_was_typed(tmp_path, backup, shell, file, options, answer, is_restored):
     line = f"{shlex.join(PROGRAM)} snapshot restore {file.replace('FILE', backup)} new --node n1 {options}"
-    line = f"cat {backup} | {line}" if file == "-" else line
+    line = shell.replace("LINE", f"cat {backup} | {line}" if file == "-" else line)
     session = [
         sys.executable,
         "-c",
@@ -70,14 +79,14 @@ def test_restore_without_a_hold_warns_and_does_not_stop_a_script_at_a_terminal(t
     terminal, inner = pty.openpty()
     with subprocess.Popen(session, stdin=inner, cwd=tmp_path, env=environment()) as process:
         os.close(inner)
-        os.write(terminal, b"n\n")  # A question would get this answer.
+        os.write(terminal, f"{answer}\n".encode())
         shown = b""
         with suppress(OSError):  # Linux ends a terminal's output with an error.
             while chunk := os.read(terminal, 4096):
                 shown += chunk
     os.close(terminal)
-    assert (process.returncode, (tmp_path / "new").exists()) == (0, True), shown
-    assert (b"without --hold" in shown) == (not options)
+    assert (b"Restore anyway?" in shown, process.returncode == 0) == (bool(answer), is_restored), shown
+    assert ((tmp_path / "new").exists(), b"without --hold" in shown) == (is_restored, options != "--hold")
 
 
 def test_recovery_keeps_a_hold_and_a_drill(tmp_path, backup):

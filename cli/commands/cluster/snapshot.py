@@ -22,12 +22,12 @@ from ....storage.backup.restore import drill_configuration, restore_directory, r
 from ....storage.disk import Disk
 from ....storage.failures import disk_errors
 from ....transport.client.backup import Backup, backup_of, new_label
-from ...app import PATH, Session, UsageProblem, subcommand
+from ...app import PATH, Session, UsageProblem, subcommand, yes_option
 from ...offline import MEMBERS, committed_state, counts_of, label_json, read_contents
 from ...output import Column, Columns
 from ...restore_warnings import restore_warnings, start_alone
 from ..parameters import data_dir_option, incarnation_option
-from .holding import WITHOUT_HOLD, hold_option, release_commands, until_release
+from .holding import WITHOUT_HOLD, confirm_restore_without_hold, hold_option, release_commands, until_release
 from .init import parse_nodes
 
 SAVE_TIMEOUT_S = 30.0
@@ -239,7 +239,7 @@ _WITH_MACHINE = (
     help="Create one node's data directory from a saved snapshot. Repeat for every node, with the same file and the "
     "same --nodes. The cluster starts a new incarnation, so its nodes and resources refuse any surviving old "
     "node. FILE may be a pipe, or - for standard input. DIR must be empty or missing. "
-    "Without --hold or --drill, the cluster executes commands as soon as it runs.",
+    "Without --hold or --drill, the cluster executes commands as soon as it runs, so a typed command asks first.",
 )
 @click.argument("file", metavar="FILE", type=click.Path())
 @click.argument("directory", metavar="DIR", type=PATH)
@@ -250,6 +250,7 @@ _WITH_MACHINE = (
 @incarnation_option
 @hold_option
 @click.option("--drill", is_flag=True, help="Use no resource or source until 'cluster allow' names it.")
+@yes_option
 def restore(
     session: Session,
     file: str,
@@ -259,6 +260,7 @@ def restore(
     incarnation: int | None,
     hold: bool,
     drill: bool,
+    yes: bool,
 ) -> None:
     session.log_to_stderr("warning")
     if hold and drill:
@@ -284,6 +286,8 @@ def restore(
         session.render.warning(warning)
     if not (hold or drill):
         session.render.warning(WITHOUT_HOLD)
+        if not yes:
+            confirm_restore_without_hold()
     made = restore_directory(
         directory,
         found,
