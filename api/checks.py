@@ -13,17 +13,17 @@ from .method import Query, QueryReply, View, method
 from .resources import Candidate
 
 CHECKED_MAX = 64
-"""The most commands in one request. Looking up each may read the archive."""
+"""The most commands in one request. The limit is low, because each look-up may have to read the archive."""
 
 Replaceable = Literal["failed", "cancelled"]
 
 
 class Forecast(Struct, omit_defaults=True):
-    """What submitting one command would do. `id` differs from the candidate's own if it stands for a replacement.
+    """What submitting one command would do.
 
-    With `code`, the submission would be refused. With `state`, it would be a replay of a command in that state.
-    Otherwise it would create a command, in place of the one that `replaces` names, if any. `error` explains the
-    refusal, or is the error of the replayed command.
+    If `code` is set, the submission would be refused, and `error` says why. If `state` is set, it would be a replay of
+    a command in that state, and `error` is that command's error. Otherwise it would create a command, which replaces
+    the command `replaces` if that field is set. `id` is the candidate's id, or the id of its replacement.
     """
 
     id: str
@@ -32,7 +32,7 @@ class Forecast(Struct, omit_defaults=True):
     error: str = ""
     replaces: str = ""
     why_kept: str = ""
-    """Why a replayed command that has not succeeded is not replaced, although that was asked for."""
+    """If the request asked to replace a failed, dead or cancelled command, and that cannot be done, this says why."""
 
 
 class Forecasts(QueryReply):
@@ -54,7 +54,7 @@ class CheckCommands(Query[Forecasts]):
     candidates: list[Candidate]
     replace: tuple[Replaceable, ...] = ()
     may_submit: bool = True
-    """The node sets this."""
+    """The node overwrites this with whether the caller has the right to submit to the resource."""
 
     def view_for(self, principal: Principal) -> View | None:
         return dict if principal.may(SUBMIT, self.resource) else None

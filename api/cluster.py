@@ -20,7 +20,11 @@ class Leader(Struct, omit_defaults=True):
 
 @change("cluster.transfer_leader", idempotent=False, while_halted=True)
 class TransferLeader(Timed[Leader]):
-    """Transfer leadership, by default to the fit voter with the highest priority, or else the most up-to-date one."""
+    """Transfer leadership to `target`.
+
+    By default, the leader chooses the voter with the highest `node.priority` that is fit to lead, or else the most
+    up-to-date voter.
+    """
 
     target: str = ""
 

@@ -43,7 +43,7 @@ class CommandSummary(Struct, kw_only=True):
     discardable: bool = False
     """Whether it is a dead letter, or a follow-up whose failure waits for an operator. Nodes before 0.6.0 say false."""
     replaced_by: str | None = None
-    """The id of the command that has replaced it."""
+    """The id of the command that has replaced this one."""
 
     @property
     def value(self) -> Any:
@@ -235,7 +235,7 @@ class DiscardCommand(CommandRequest):
 
 
 class Dismissal(Struct):
-    """`dismissed` is false if the command had no such finding."""
+    """`dismissed` is false if there was no finding to dismiss for this command."""
 
     id: str
     dismissed: bool
@@ -243,7 +243,7 @@ class Dismissal(Struct):
 
 @change("command.dismiss", idempotent=True)
 class DismissContradiction(Timed[Dismissal]):
-    """End the finding that a command has taken effect although it had ended as dead, failed or cancelled."""
+    """Dismiss the finding that a command took effect although it had ended as dead, failed or cancelled."""
 
     id: str
     note: str = ""

@@ -17,12 +17,13 @@ from .status import ConfigurationStatus, Disk, RetentionWanted, StateDigest, Sta
 PROBLEMS_MAX, TEXT_LENGTH_MAX = 20, 2000
 """These keep a node's report to its peers small."""
 DESCRIPTORS_CHECK = "descriptors"
-"""The readiness check that a node has only while it cannot open files."""
+"""The name of a readiness check that is listed only while the node cannot open files."""
 LAGS = "its state machine is over"
-"""How a member that only lags begins its reason. Nothing else in a finding tells a lag from a missing state."""
+"""The reason in a ``node-stalled`` finding begins with these words if the member's state machine only lags. The finding
+has no field that distinguishes this from a member without a usable state."""
 _NEEDS_A_PERSON = ("node", Severity.ATTENTION)
 _ONLY_IN_REPORTS = frozenset({"replay-differs", "overruled", "shrink-failed"})
-"""The causes whose facts a node reports to its peers, but does not have in its status."""
+"""The causes of findings whose facts are in a node's reports to its peers, but not in its ``Status``."""
 
 
 def findings_of(status: Status) -> list[Finding]:
@@ -68,7 +69,7 @@ def stalls_in(status: Status) -> dict[str, str]:
 
 
 def stateless_in(status: Status) -> dict[str, str]:
-    """Those of them that have no usable state. A member that lags or is loading still has one."""
+    """The stalled members that have no usable state. A member that only lags or is loading is left out."""
     return {node: reason for node, reason in stalls_in(status).items() if not reason.startswith(LAGS)}
 
 

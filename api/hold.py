@@ -1,4 +1,4 @@
-"""The admin method that ends the hold of a restored cluster, or shows what would follow."""
+"""The admin method that releases a held cluster, or shows what a release would start."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ LISTED_MAX = 10_000
 class SourceCheck(Struct):
     """What a held cluster has seen of a source. A field is null if that could not be found out.
 
-    `gone_further` says whether a cluster has worked on the source since the backup, and `rows_taken` how many rows it
-    took. `in_use` says whether one is at work on it now. `obstacle` says why the source prevents the release.
+    `gone_further` says whether another cluster has used the source since the backup, and `rows_taken` how many rows
+    that cluster took. `in_use` says whether another cluster is using the source now. `obstacle` says why the source
+    prevents the release.
     """
 
     name: str
@@ -29,9 +30,11 @@ class SourceCheck(Struct):
 
 
 class DueCommand(Struct):
-    """`source` is empty for a command of the log. With `in_doubt`, it goes in doubt instead of running.
+    """A command that would start as soon as the cluster is released.
 
-    For a follow-up, `follows` is the id of its command.
+    `source` names the source that has its row, and is empty if the command is already in the log. If `in_doubt` is
+    true, the command would go in doubt instead of running. For a follow-up, `follows` is the id of the command whose
+    ending it reports.
     """
 
     id: str
@@ -45,8 +48,8 @@ class DueCommand(Struct):
 class Released(Struct):
     """`was_held` is false if the cluster had been released before. The fields after `sources` belong to a dry run.
 
-    `due` counts the commands that would start at once, and `commands` has the first of them. `settled` counts the due
-    commands that would not start, because a source has their ending or cancellation.
+    `due` counts the commands that would start at once, and `commands` lists up to `limit` of them. `settled` counts the
+    due commands that would not start, because a source records that they have ended or were cancelled.
     """
 
     was_held: bool
@@ -60,8 +63,8 @@ class Released(Struct):
 class ReleaseCluster(Timed[Released]):
     """Let a cluster that was restored or recovered with a hold begin its work.
 
-    The leader watches the sources for some seconds. It refuses if another cluster is at work on one, or if one that is
-    not named in `unchecked` cannot be checked. A `dry_run` changes nothing, and lists up to `limit` commands.
+    The leader watches the sources for some seconds. It refuses if another cluster is using a source, or if a source
+    cannot be checked and is not named in `unchecked`. A `dry_run` changes nothing, and lists up to `limit` commands.
     """
 
     dry_run: bool = False

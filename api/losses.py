@@ -70,10 +70,10 @@ class ListLosses(Query[LossPage], kw_only=True):
 
 @method("cluster.check_losses", READ, while_held=False)
 class CheckLosses(Timed[Empty]):
-    """Look for the losses of the source or resource `name`, or of all, in reads that are newer than this request.
+    """Look for losses in the source or resource `name`, or in all of them. Only reads after this request count.
 
-    The answer is `BUSY` if a database fails, or is not read within `timeout_s`. The leader goes on reading, and the
-    next request builds on that.
+    The answer is `BUSY` if a database fails, or is not read within `timeout_s`. The leader then goes on reading, so a
+    repeated request does not start from the beginning.
     """
 
     name: str = ""

@@ -28,9 +28,9 @@ class AdmittedProgram(Struct):
 class MemberProgram(Struct):
     """A member's program, as of its latest connection. `version` is 0 if that is not known, or it has no machine.
 
-    `difference` says why the member has given way, and `stalled` why it applies nothing or lags.
-    `rewrite` is about the latest `machine.shrink`, once the member has reached it.
-    `apply_on` is what its program asks for, or empty if that is not known.
+    `difference` says why the member has given way, and `stalled` why it applies nothing or lags. `rewrite` is about the
+    latest `machine.shrink`, once the member has reached it. `apply_on` is the value of that option in the member's
+    program, or empty if it is not known.
     """
 
     node: str
@@ -55,8 +55,9 @@ class AbandonedEntry(Struct):
 class MachineFindings(Struct):
     """`abandoned` has the latest of the `abandoned_count` proposals. `split` is empty unless the replicas are split.
 
-    `changed_results` has the members whose replay of the log has given other results than the first ones.
-    `overruled` has those that have given way without a majority of confirmed states against them.
+    `changed_results` has the members that got a different result when they applied an entry a second time. `overruled`
+    has the members that gave way to a tie, a minority or an unconfirmed copy, and so may have been right. It also has a
+    member whose state an operator has kept although it contradicts what callers were told.
     """
 
     abandoned: list[AbandonedEntry]
@@ -97,8 +98,8 @@ class GetMachine(Query[MachineStatus]):
 class DismissFindings(Timed[MachineFindings]):
     """End the findings that the reply lists. A failed migration is tried again.
 
-    A split ends only if a majority has the same rows, and matches what callers were told. Otherwise it is left out of
-    the reply, and if nothing else is there to dismiss, the call fails with `WRONG_STATE`.
+    A split is dismissed only if a majority has the same rows, and their state matches the results that callers were
+    given. Otherwise the reply omits the split, and the call fails with `WRONG_STATE` if there is no other finding.
     """
 
 
@@ -119,7 +120,7 @@ class UpgradeMachine(Timed[VersionAllowed]):
 class StateKept(Struct):
     """The members in `replaced` discard their states, and take a copy of that of `node`.
 
-    `differences` says how the states differ, and `loss` which acknowledged proposals that of `node` lacks.
+    `differences` says how the states differ, and `loss` which acknowledged proposals are missing from the kept state.
     """
 
     node: str

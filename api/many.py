@@ -1,4 +1,4 @@
-"""Admin methods that make one operator's request about many commands. They need feature level 8."""
+"""Admin methods with which an operator acts on many commands in one request. They need feature level 8."""
 
 from __future__ import annotations
 
@@ -22,13 +22,14 @@ from .method import Empty, Timed, change
 IDS_MAX = 512
 RANGES_MAX = 100_000
 SELECTIONS_MAX = 64
-"""How many selections can be in the middle of their cancellation."""
+"""How many cancellations that ``command.begin_cancel`` has begun may be unfinished at the same time."""
 REQUEST_KEPT = "the request is kept"
-"""In the message of a refused cancellation, these words say that the log has the request. Clients look for them."""
+"""If a cancellation is refused but the log has recorded the request, the error message contains these words. Clients
+search the message for them."""
 
 
 class Undecided(Struct):
-    """The error with which the request about one command has ended."""
+    """The error for one of the commands in a request about many."""
 
     id: str
     code: str
@@ -108,9 +109,10 @@ class ResolveMany(ManyRequest, kw_only=True):
 class BeginCancelling(Timed[Empty]):
     """Stop a selection of commands at once: none of them starts after the reply, under any leader.
 
-    `bounds` has, in ascending order, the first log index of each range of commands and the index after its last.
-    `incarnation` is that of `status` before the commands were listed, because a restore gives indexes out again.
-    Follow with `command.cancel_many`, in log order, for the answers. Otherwise the leader cancels the commands itself.
+    `bounds` selects ranges of log indexes, as `[start, end, start, end, ...]` in ascending order; each end is
+    exclusive. Read `incarnation` from `status` before you list the commands, because a restored cluster uses indexes
+    again. To get each command's outcome, then call `command.cancel_many` with the ids in log order. If you do not, the
+    leader cancels the commands itself.
     """
 
     incarnation: int

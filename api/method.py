@@ -61,7 +61,8 @@ class Method(NamedTuple):
     while_held: bool = True
     """Whether a held cluster serves the method.
 
-    It compares no database with its log, and grants no lease, whose token would pass those of the old cluster.
+    A held cluster does not compare its log with any database. It grants no lease either, because the lease's fencing
+    token would be higher than those of the old cluster, which may still be running.
     """
     while_stalled: bool = False
     """Whether a leader that applies nothing serves the method, as long as it has missed no change of credentials."""

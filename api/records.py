@@ -12,7 +12,7 @@ from ..raft.reports import Consistency
 from .method import Empty, Timed, method
 
 APPEND_BYTES_MAX = 1_000_000
-"""The size of the records of one append. With its id, an append then fits into a proposal."""
+"""The most bytes of records in one append. This leaves room for the append's id within the size limit of a proposal."""
 APPEND_RECORDS_MAX = 5000
 PAGE_RECORDS = 1000
 PAGE_BYTES = 256 << 10
@@ -25,7 +25,7 @@ Name = Annotated[str, Meta(min_length=1, max_length=256)]
 
 
 class Append(Struct, array_like=True, frozen=True, gc=False):
-    """Records that stay together. With `expected`, they are appended only if that is the log's last offset."""
+    """Records that are appended all or none. If `expected` is set, it must equal the log's last offset."""
 
     # The Raft log stores this struct, so its fields can never change.
     id: Name
@@ -41,8 +41,11 @@ class AppendStatus(IntEnum):
 
 
 class Appended(Struct, array_like=True, frozen=True, gc=False):
-    """`status` is 0 if the records were appended, 1 if they had been, 2 for a conflict, and 3 if other records have the
-    id. `offset` is that of the last record with the id or, after a conflict, of the log.
+    """The result of one append.
+
+    `status` is 0 if the records were appended, 1 if an earlier call had appended them, 2 if `expected` did not match,
+    and 3 if the id was used for other records. `offset` is that of the last record that was appended under the id. With
+    status 2, it is the log's last offset.
     """
 
     status: AppendStatus
@@ -55,8 +58,8 @@ class AppendResults(Struct):
 
 @method("records.append", SUBMIT, writes=True, while_halted=False)
 class AppendRecords(Timed[AppendResults]):
-    """Make these appends in order. Each succeeds or fails by itself, and takes effect once under its id. If a
-    record does not fit the log's type, none is made.
+    """Make these appends in order. Each succeeds or fails by itself, and takes effect once under its id. If a record
+    does not fit the log's type, the whole request is refused.
     """
 
     appends: list[Append]
@@ -69,8 +72,10 @@ class StoredRecord(Struct, array_like=True, frozen=True, gc=False):
 
 
 class RecordPage(Struct):
-    """The records from `start` on, of a log that has the offsets `first` to `last`. It is empty if `start` is not one
-    of them. `previous_ns` is the time of the record before `start`, or 0 if that is not known.
+    """A page of records that begins at the offset `start`.
+
+    `first` and `last` are the log's first and last offsets. The page is empty if `start` is outside that range.
+    `previous_ns` is the time of the record before `start`, or 0 if that is not known.
     """
 
     first: int
@@ -82,9 +87,10 @@ class RecordPage(Struct):
 
 @method("records.read", READ)
 class ReadRecords(Timed[RecordPage]):
-    """Read a page from `start`. Without one, it begins after `cursor`, or else with the first record that is left. If
-    the page would begin just after the last record, the node waits up to `wait_s` for another. After such
-    a wait, the page is short, and may be empty.
+    """Read a page of records from the offset `start`.
+
+    Without `start`, the page begins after `cursor`, or else at the log's first record. If the caller has read to the
+    end of the log, the node waits up to `wait_s` for a new record. After that wait the page is short, and may be empty.
     """
 
     start: Offset = 0
@@ -102,7 +108,7 @@ class LogInfo(Struct, frozen=True):
     size_bytes: int
     """The size of the records' data."""
     cursors: dict[str, int]
-    """By name, the last offset that a consumer has handled."""
+    """For each cursor's name, the last offset that its consumer has handled."""
 
 
 @method("records.info", READ)
@@ -118,13 +124,13 @@ class Truncated(Struct):
 
 @method("records.truncate", OPERATE, audited=True, writes=True, while_halted=False)
 class TruncateRecords(Timed[Truncated]):
-    """Delete some of the records before an offset, oldest first. Repeat the call until `first` has reached it."""
+    """Delete some of the records before an offset, oldest first. Repeat the call until `first` reaches `before`."""
 
     before: Offset
 
 
 class CursorSaved(Struct):
-    """`offset` is where the cursor now stands, or null if the log does not have the record. `last` is the log's."""
+    """`offset` is the cursor's new position, or null if the log lacks the record. `last` is the log's last offset."""
 
     offset: int | None
     last: int
@@ -132,7 +138,7 @@ class CursorSaved(Struct):
 
 @method("cursor.save", SUBMIT, writes=True, while_halted=False)
 class SaveCursor(Timed[CursorSaved]):
-    """Move a cursor forward to `offset`, or with `rewind` also back. A `time_ns` must be that of the record."""
+    """Move a cursor forward to `offset`, or with `rewind` also back. If `time_ns` is set, it must match the record."""
 
     name: Name
     offset: Offset

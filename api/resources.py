@@ -59,7 +59,8 @@ class Candidate(Struct, array_like=True):
 class Misfits(Struct):
     """`misfits` says for each candidate why its values do not fit the effect. The text is empty if they do.
 
-    `unchecked` says what could not be checked, and why. `misfits` then still has what could be found.
+    `unchecked` says what could not be checked, and why. `misfits` still lists the problems that the remaining checks
+    have found.
     """
 
     misfits: list[str]

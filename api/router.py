@@ -33,7 +33,8 @@ class CallRouter:
     ) -> None:
         """The handlers are the methods of ``owners`` that are decorated with ``serves``.
 
-        ``halt`` says why the cluster has halted, and ``hold`` that it is held, if this node leads it.
+        On the leader, ``halt`` returns why the cluster has halted, and ``hold`` why it is held. Otherwise both return
+        None.
         """
         self._halt = halt
         self._hold = hold
@@ -80,7 +81,8 @@ class CallRouter:
             if not request.rule().while_halted and (halt := self._halt()):
                 raise Busy(f"the cluster has halted: {halt.message}", next_step="fencepost status")
             if not method.while_held and (hold := self._hold()):
-                # Whoever asks for a scope goes on waiting, but an operator has to act.
+                # A lease call gets ``Busy``, so that its client keeps retrying. An operator must release the cluster
+                # first, and so gets ``WrongState``.
                 raise (Busy if method.by_scope else WrongState)(hold.message, next_step=hold.remedy)
             if isinstance(request, Query) and (consistency := request.consistency or method.consistency):
                 request.consistency = consistency

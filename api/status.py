@@ -190,7 +190,10 @@ def resource_check(activation: str, last_error: str, *, required: bool, leads: b
 
 
 class Priority(Struct):
-    """A member's `node.priority`. The leader says in `waits_because` why a higher one than its own does not lead."""
+    """A member's `node.priority`.
+
+    If it is above the leader's, the leader says in `waits_because` why it still leads.
+    """
 
     priority: int
     waits_because: str = ""

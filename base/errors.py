@@ -487,7 +487,7 @@ class RecordsTruncated(NotFound):
 
 
 class OffsetConflict(ClientError):
-    """The log's last offset is not the expected one, but ``last``. Nothing was appended."""
+    """Nothing was appended, because the log's last offset is not the expected one. ``last`` is the actual offset."""
 
     code = "OFFSET_CONFLICT"
     outcome = Outcome.REFUSED
@@ -505,7 +505,10 @@ class OffsetConflict(ClientError):
 
 
 class LogRewound(ClientError):
-    """The log does not have a record that the caller has passed, as after a restore. ``last`` is its last offset."""
+    """The log lacks a record that the caller has already read, for example after a restore.
+
+    ``last`` is the log's last offset.
+    """
 
     code = "LOG_REWOUND"
     outcome = Outcome.REFUSED

@@ -1,4 +1,4 @@
-"""How a hold is recognised: like a drill, by the origin of the log. Unlike a drill, it ends when it is released."""
+"""Recognises a held cluster by the origin of its log, as for a drill. Unlike a drill, a hold can be released."""
 
 import shlex
 from collections.abc import Sequence
@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from .levels import STAMPS_LEVEL
 
 HOLD_ORIGIN = "hold that began with the "
-"""Precedes the origin that the log would otherwise have, also after the release. The wording is part of the format."""
+"""The prefix of a held log's origin. It stays after the release. The wording is part of the format."""
 RELEASE = "fencepost cluster release"
 RELEASE_LEVEL = STAMPS_LEVEL
-"""The log records a release among its counterparts."""
+"""A release is stored as a counterpart record, so it needs the feature level that introduced those records."""
 HELD = "the cluster is held"
 
 

@@ -93,17 +93,17 @@ RESENT_LEVEL = 7
 # -- level 8 ---------------------------------------------------------------------------------------
 
 MANY_LEVEL = 8
-"""One entry can cancel, resolve or discard many commands, and one can stop a whole selection of them."""
+"""One entry can cancel, resolve or discard many commands, or keep a whole selection of commands from starting."""
 REPLACEMENT_LEVEL = 8
 """A new command can replace one that has had no effect."""
 STABLE_IDS_LEVEL = 8
 """A follow-up's id depends on its command and ending, so that it is the same after a restore."""
 CONTRADICTIONS_LEVEL = 8
-"""The state lists the commands whose endings a late success has contradicted."""
+"""The state lists the commands that turned out to have succeeded after they had ended as dead, failed or cancelled."""
 RECORDED_LEVEL = 8
 """Only the leader runs a ``SqliteMachine``'s program, if all members ask for that, and the entries hold its SQL."""
 NEWER_RULES_LEVEL = 8
-"""The log can admit rules for ``apply`` above version 2. Release 0.7.0 could not apply the entries under those."""
+"""The cluster can use versions above 2 of the rules for ``apply``, which release 0.7.0 cannot follow."""
 
 # -- what a node can do for a client if it supports the level, whatever the level of its cluster ---
 

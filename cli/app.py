@@ -252,7 +252,7 @@ class FencepostGroup(_Documented, click.Group):
     def __init__(
         self, *arguments: Any, lazy: Subcommands | None = None, mistaken_for: Subcommands | None = None, **keywords: Any
     ) -> None:
-        """``mistaken_for`` has the groups whose subcommands a user may look for in this one."""
+        """``mistaken_for`` has other groups. If a user types one of their subcommands here, the error suggests it."""
         super().__init__(*arguments, **keywords)
         self.lazy = dict(lazy or {})
         self._mistaken_for = dict(mistaken_for or {})

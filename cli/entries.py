@@ -60,7 +60,7 @@ from .output import token_text
 KIND_LENGTH_MAX = 100
 """A longer tag of a proposal is cut."""
 IDS_SHOWN = 3
-"""The summary of an entry for many commands names this many."""
+"""How many ids the summary of an entry about many commands shows."""
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
 TYPES: dict[type, str] = {
     Command: "command",

@@ -275,10 +275,10 @@ def drop_stdout() -> None:
 
 
 def buffer_stdout() -> None:
-    """Undo ``PYTHONUNBUFFERED``, with which a signal or a closing pipe cuts a long write short without an error."""
+    """Undo ``PYTHONUNBUFFERED``. Unbuffered, a long write is silently cut short by a signal or a closing pipe."""
     if isinstance(getattr(sys.stdout, "buffer", None), io.FileIO):
         encoding, errors = sys.stdout.encoding, sys.stdout.errors
-        # The new file lives as long as the process, so no block can close it.
+        # The new file must stay open as long as the process runs, so it cannot be opened in a ``with`` block.
         sys.stdout = open(sys.stdout.fileno(), "w", encoding=encoding, errors=errors, closefd=False)  # noqa: SIM115
 
 
@@ -325,7 +325,7 @@ def _field(row: Document, key: str) -> Any:
 
 
 def _text(value: Any) -> str:
-    if type(value) is str and value.isprintable():  # Most cells of a long table are such text.
+    if type(value) is str and value.isprintable():  # This is the fast path for most cells of a long table.
         return value or "-"
     if value is None or value == "":
         return "-"
@@ -350,7 +350,7 @@ def _json_line(value: Any) -> str:
 
 
 def _json_escaped(line: str) -> str:
-    """JSON itself escapes only the controls of ASCII, but terminals obey others too."""
+    """Escape all control characters. JSON escapes only those in ASCII, but terminals act on others too."""
     return UNPRINTABLE.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
 
 

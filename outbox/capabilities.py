@@ -52,8 +52,9 @@ class Capabilities:
     missing_effects: frozenset[str] = frozenset()
     """The effects that the target cannot execute yet, for the status. Readable from any thread."""
     unusable_effects: Mapping[str, str] = MappingProxyType({})
-    """The effects whose commands must wait, each with the reason. It is replaced as a whole, because any thread may
-    read it. While it is not empty, the leader calls ``open`` from time to time, which examines these effects again.
+    """The effects whose commands must wait, each with the reason. Any thread may read this mapping, so assign a new one
+    instead of changing it. While it is not empty, the leader calls ``open`` from time to time, which examines these
+    effects again.
     """
     status_warning: Any = ""
     """A fault that does not stop the resource, for the status. It may be a property. Readable from any thread."""
@@ -114,7 +115,10 @@ class Capabilities:
         return [Found.UNKNOWN] * len(successes)
 
     async def _reach(self) -> None:
-        """Raise unless the target can be reached, if neither ``open`` nor ``fence`` would show that. Read-only."""
+        """Raise if the target cannot be reached, and write nothing.
+
+        A resource needs this method only if neither ``open`` nor ``fence`` contacts the target.
+        """
 
     async def _sight(self, *, watch: bool) -> Sighting:
         """Which target it leads to, and with ``watch`` who uses that. Needs no ``open``, and writes nothing.
@@ -151,7 +155,7 @@ def capabilities(resource: Resource) -> Capabilities:
 
 
 async def open_resource(resource: Resource) -> None:
-    """Open a resource, and accept that some of its effects are unusable."""
+    """Open a resource. Unusable effects raise no error here, because the resource's other effects still work."""
     with suppress(EffectUnusable):
         await resource.open()
 

@@ -144,7 +144,7 @@ class Overrun(AttemptOutcome):
     """The outcome of an attempt that was given up while its call went on, and may still succeed."""
 
     late_result: Future[bytes]
-    """It gets the call's result, on any thread. If the call fails, it is never done."""
+    """Completed with the call's result, on any thread. If the call fails, this future never completes."""
 
     @classmethod
     def of(cls, outcome: AttemptOutcome, late_result: Future[bytes]) -> Overrun:
@@ -173,7 +173,7 @@ QUERY_FAILED = Answered(Found.UNKNOWN)
 """The answer for a query that has failed. The leader recognises this very object, and asks again later."""
 
 ID_TAKEN = Answered(Found.NOT_APPLIED)
-"""A ledger's answer if it has another command under the id. The leader recognises this very object too."""
+"""A ledger's answer if it has another command under the id. The leader checks for this object by identity."""
 
 WORKER_LOST = "no answer from a worker"
 """Part of the error of an attempt whose worker may have died. Later leaders find it in the history."""

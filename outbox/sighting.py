@@ -14,7 +14,8 @@ class Sighting(NamedTuple):
     address: str = ""
     """Where a target without such a name is, as far as its settings say."""
     user: str = ""
-    """A connection or process of a cluster that is neither a drill nor held, in words."""
+    """Describes a connection or process of a live cluster that uses the target. Drills and held clusters are
+    ignored."""
     progress: str = ""
     """Changes when a cluster reads a source in the database, or executes commands there."""
     shows_users: bool = False

@@ -237,7 +237,8 @@ class WiredNode:
             Verdicts(site, staging, self.transport, self.levels, self.handover, ports.randomness) if staging else None
         )
         self.service = self._service(ports)
-        # A proposal can truncate a log, so those who may only append to one must use its own methods.
+        # A raw proposal could truncate a ``Log``, so it needs the role ``operate``. The role ``submit`` can only use
+        # the log's own methods.
         right = OPERATE if ports.records else SUBMIT
         self.gate = Gate(loop, self.service, self.router, self.lease_machine, right, ports.access_changed)
         loop.observe(self.levels)
@@ -486,7 +487,7 @@ class WiredNode:
         return self.sources.halt() if self.loop.raft.leader == self.loop.raft.node_id else None
 
     def _hold(self) -> Cause | None:
-        """A follower may not know yet of the release, so it leaves the answer to the leader."""
+        """Why the cluster is held. None on a follower, which may not have learned of the release yet."""
         return self.hold.hold if self.loop.raft.leader == self.loop.raft.node_id else None
 
     def _disconnect(self, why: str) -> None:

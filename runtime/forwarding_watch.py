@@ -1,7 +1,7 @@
 """Finds out whether a follower can forward writes to its leader, before a write has to.
 
-Usually Raft's own connection to the leader shows that, since forwarding uses the same address. Otherwise the address is
-tried every few seconds: for a leader of 0.7.0 or older, and for one that this node does not dial.
+Usually the state of Raft's own connection to the leader answers this, since forwarding uses the same address. If the
+leader runs 0.7.0 or older, or this node does not dial it, the address is tried every few seconds instead.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ..transport.peers.network import PeerTransport
 
 LOOK_S = 1.0
 LOOKS_AFTER_SUCCESS = 5
-"""After an address has worked, this many looks pass before it is tried again."""
+"""After an address has worked, it is tried again after this many intervals of ``LOOK_S``."""
 TRY_TIMEOUT_S = 2.5
 
 _LOG = get_logger("fencepost")
@@ -51,7 +51,10 @@ class ForwardingWatch:
             await asyncio.wait([self._task])
 
     def readiness(self) -> dict[str, Check]:
-        """A follower of an older leader stays ready, because a rolling upgrade must go on to replace that leader."""
+        """A failed check if this follower cannot reach the leader's peer port.
+
+        If the leader runs 0.7.0 or older, the follower stays ready, so that a rolling upgrade can go on to that leader.
+        """
         if (way := self._way()) is None or not way.is_peer_port:
             return {}
         link = self._transport.links().get(way.leader)
@@ -60,7 +63,7 @@ class ForwardingWatch:
         return {"leader": Check(False, detail)} if why else {}
 
     def problems(self) -> list[str]:
-        """These go among the problems of the configuration, which an older leader shows as findings too."""
+        """Why forwarding fails. This is reported as a configuration problem, so that an older leader shows it too."""
         if (way := self._way()) is None or not (why := self._why_not(way)):
             return []
         what = f"{self._raft.node_id} cannot forward writes to the leader {way.leader} at {way.address} ({why})"
@@ -106,7 +109,7 @@ class ForwardingWatch:
             try:
                 status = await client.call("status", PROBE, endpoint=way.address, timeout_s=TRY_TIMEOUT_S)
             except Busy:
-                return ""  # A write would wait for room, and say so if it found none.
+                return ""  # The leader is reachable, but busy. A write would wait, and report that itself.
             except FencepostError as error:
                 return error.message.removeprefix(f"{way.address} could not be reached: ")
         return "" if status["node_id"] == way.leader else f"from here, that address leads to {status['node_id']}"

@@ -62,7 +62,7 @@ class HealthMonitor(LoopObserver):
         stall_after_ns: int,
         amend: Callable[[list[Finding]], list[Finding]],
     ) -> None:
-        """``amend`` gives a drill or a held cluster its findings."""
+        """``amend`` adapts the list of findings if the cluster is a drill or is held."""
         self._amend = amend
         self._loop = loop
         self._machine = machine

@@ -271,7 +271,7 @@ class Server(ConfiguredNode):
 
     def _configuration_status(self) -> ConfigurationStatus:
         problem = self._listening.problems().get("peer", "")
-        # If a peer has got through, a proxy or a tunnel leads to the port.
+        # If a peer has connected although the port is on loopback, a proxy or a tunnel must lead to it.
         self._was_dialled = self._was_dialled or bool(problem and self.transport.dialled_addresses())
         status = self.reloader.status()
         problems = [*status.problems, *self._forwarding.problems()]

@@ -72,7 +72,8 @@ class NodeWatch(LoopObserver):
         keys = ((each.name, each.cause) for each in of_nodes(facts))
         self._began_at = {key: self._began_at.get(key, now) for key in keys}
         is_member = self._loop.raft.node_id in facts.members and not self._loop.raft.removed
-        # A member that has just started must soon know of these two, because an operator's commands rely on them.
+        # A report with ``overruled`` or ``drift`` is sent every time. An operator's commands rely on these facts, so a
+        # member that has just started must learn them quickly.
         is_due = now >= self._repeat_at or facts.nodes[0].overruled or facts.nodes[0].drift
         if (report := _encode(facts.nodes[0])) != self._sent or is_due:
             self._sent, self._repeat_at = report, now + REPEAT_NS

@@ -79,7 +79,7 @@ class Ports:
     proposals: ProposalApplier[Any, Any] | None
     """The part of that machine that applies proposals."""
     records: Answer | None = None
-    """Answers the requests of clients, if that machine is a ``Log``."""
+    """Answers clients' requests for records, if the application's state machine is a ``Log``."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""

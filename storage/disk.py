@@ -172,7 +172,7 @@ class RealDisk:
     """Set when a node gives up its directory. A thread that outlives the node must not touch the successor's files."""
 
     def __init__(self, retry: Retry = patiently) -> None:
-        """``retry`` makes each call that needs a new descriptor."""
+        """Each call that needs a new file descriptor is run through ``retry``."""
         self._retry = retry
 
     def descriptor(self, path: Path, flags: int) -> int:

@@ -43,7 +43,7 @@ def disk_failure(error: OSError, doing: str, path: Path) -> StorageError:
 
 
 def out_of_descriptors(error: OSError, doing: str) -> StorageError:
-    """For work that cannot wait until the shortage has passed, such as a start."""
+    """The error for work that cannot wait for a free file descriptor, such as starting the node."""
     return StorageError(f"{doing} failed: {describe(error)}", next_step=REMEDY)
 
 

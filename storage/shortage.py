@@ -26,13 +26,16 @@ T = TypeVar("T")
 PAUSE_S = 0.05
 """The time between two tries."""
 SPARES = 8
-"""How many descriptors are set aside for the event loop. Another thread can take one while it is borrowed."""
+"""How many descriptors are set aside for the event loop. It needs several, because another thread can take a descriptor
+in the moment after the loop has freed it."""
 LOOP_WAIT_S = 30.0
-"""How long the event loop waits after all if it has lost them. Then the open fails, and the node stops."""
+"""If no spare descriptor is left, the event loop blocks for up to this long. Then the open fails, and the node
+stops."""
 ENOUGH = 8
 """With fewer free descriptors than this, an error that does not give its reason is put down to a shortage."""
 DOUBTS_MAX = 5
-"""With more, the work is still repeated this often, because a shortage can end before anyone has looked."""
+"""If enough descriptors are free after such an error, the work is still retried this many times, because the shortage
+may have ended just before the check."""
 LINGER_S = 0.5
 """A shortage is reported until no open has failed for this long."""
 REMEDY = (
@@ -44,7 +47,7 @@ _SQLITE_READONLY, _SQLITE_CANTOPEN = 8, 14
 """SQLite does not say why it cannot open a file. It tries once more for reading only, which may succeed."""
 _LOG = get_logger("fencepost.storage")
 _SERVING: ContextVar[Shortage | None] = ContextVar("fencepost_shortage", default=None)
-"""Unlike a ``threading.local``, this stays one for each thread if gevent later turns threads into greenlets."""
+"""Unlike a ``threading.local``, a context variable keeps working per thread if gevent patches ``threading`` later."""
 
 
 def is_exhausted(error: OSError) -> bool:
@@ -52,7 +55,7 @@ def is_exhausted(error: OSError) -> bool:
 
 
 def _probe(count: int) -> OSError | None:
-    """The error if that many files cannot be open at once."""
+    """Try to open ``count`` files at once. Returns the error if there are not enough descriptors."""
     try:
         with ExitStack() as stack:
             for _ in range(count):
@@ -63,14 +66,15 @@ def _probe(count: int) -> OSError | None:
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """The error and those behind it, up to the first that the system or SQLite has raised."""
+    """The error and its chain of causes, up to the first one that the operating system or SQLite has raised."""
     seen = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
         yield error
         if isinstance(error, OSError) and error.errno:
             return
-        if getattr(error, "sqlite_errorcode", 1) != 1:  # The code 1 is also used when a Python function has raised.
+        # The generic code 1 may only wrap an exception from a Python function, so the search goes on after it.
+        if getattr(error, "sqlite_errorcode", 1) != 1:
             return
         error = error.__cause__ or error.__context__
 
@@ -118,13 +122,13 @@ class Retry(Protocol):
 
 
 def patiently(call: Callable[[], T]) -> T:
-    """On a node's worker thread, this is its :meth:`Shortage.retry`. Other threads try once."""
+    """Run ``call`` through the node's :meth:`Shortage.retry` on a worker thread. Other threads call it only once."""
     shortage = _SERVING.get()
     return call() if shortage is None else shortage.retry(call)
 
 
 class Shortage:
-    """What one node does without descriptors. Before :meth:`begin` and after :meth:`end`, nothing is tried again."""
+    """Retries a node's file operations while descriptors are lacking, between :meth:`begin` and :meth:`end`."""
 
     def __init__(self) -> None:
         self._loop_thread: int | None = None
@@ -140,7 +144,7 @@ class Shortage:
         self._set_aside()
 
     def end(self) -> None:
-        """The threads that wait get their errors now."""
+        """Stop retrying. Threads that are waiting for a descriptor now raise their errors."""
         self._ended.set()
         while self._spares:
             os.close(self._spares.pop())
@@ -214,6 +218,6 @@ class Shortage:
                     raise
                 self.note(error)
                 while not self._ended.wait(PAUSE_S) and self._is_borrowing:
-                    pass  # A descriptor that is free now is the loop's.
+                    pass  # The event loop has freed a spare descriptor for itself, so do not take it.
                 if self._ended.is_set():
                     raise

@@ -13,12 +13,12 @@ from .wire.codec import Hello
 from .wire.handshake import check_forwarding_hello, is_for_another
 
 NODE_CONNECTIONS_EXTRA = 64
-"""How far the connections on which nodes act for themselves may exceed the client port's limit."""
+"""Connections that carry a node's own requests may exceed the client port's connection limit by this many."""
 
 
 class ForwardedConnection(ClientConnection):
     def take_over(self, hello: Hello) -> None:
-        # No crowd of clients at the leader may keep the program of a follower from writing.
+        # A follower's own program must be able to write even if clients have used up the leader's connections.
         self.extra_room = 0 if is_for_another(hello) else NODE_CONNECTIONS_EXTRA
 
     def _check(self, hello: Hello) -> None:

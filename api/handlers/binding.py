@@ -1,4 +1,4 @@
-"""Tells a caller whether payloads fit an effect, before any id is spent on them."""
+"""Tells a caller whether payloads fit an effect, so that a bad payload does not use up an operation id."""
 
 from __future__ import annotations
 
@@ -62,6 +62,6 @@ class BindingCalls:
 
 
 def _first_attempt(effect: str, candidate: Candidate) -> Attempt:
-    """What the resource would get for this candidate. Its place in the log is made up."""
+    """The attempt that the resource would get for this candidate. Its log position is a dummy value."""
     fields = Attempt(candidate.id, 1, 1, effect, candidate.lane, candidate.payload, _DIGEST, number=1)
     return AttemptWithMetadata.of(fields, candidate.metadata)

@@ -1,4 +1,8 @@
-"""Ends the cancellation of a selection, and takes it over if its client has stopped sending the commands' ids."""
+"""Finishes the cancellations that ``command.begin_cancel`` has begun.
+
+The client normally follows that request with ``command.cancel_many``. If the client stops making progress, the leader
+cancels the remaining commands itself. Once none is left, the leader removes the selection from the state.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +22,12 @@ from ...raft.node.observers import LoopObserver
 from ..many import IDS_MAX, CancelMany, Decisions
 
 PATIENCE_S = 1.0
-"""How long the first command that is left of a selection may wait for its client."""
+"""If the client does not cancel a selection's first remaining command within this time, the leader takes over."""
 VISITED_PER_STEP = 5000
 
 
 class CancelFinisher(LoopObserver):
-    """Works while this node leads. It is harmless if the client is only slow, because a cancel can be repeated."""
+    """Runs on the leader. Taking over from a slow client does no harm, because a cancel can be repeated."""
 
     def __init__(
         self,
@@ -39,8 +43,8 @@ class CancelFinisher(LoopObserver):
         self._watched: set[int] = set()
         """The selections for which a step is scheduled or a request is running, by the index of their entry."""
         self._last_pass: set[int] = set()
-        """Those of which only scheduled commands are left. These are cancelled last, because one that still waits
-        proves that no earlier leader has executed the commands behind it."""
+        """The selections in which only scheduled commands remain. These are cancelled last: a scheduled command that
+        still waits proves that no earlier leader has executed the later commands of its lane."""
 
     def before_turn_ends(self, now: int) -> None:
         if self._machine.cancelling and self._is_acting():
@@ -53,7 +57,11 @@ class CancelFinisher(LoopObserver):
         self._loop.event_loop.call_later(seconds, self._loop.guarded(self._step), begun_at, done, is_ours, seen)
 
     def _step(self, begun_at: int, done: int, is_ours: bool, seen: int) -> None:
-        """No command up to the index ``done`` is left. ``seen`` was the first one left at the previous step."""
+        """Look for the selection's remaining commands after the index ``done``, and cancel them or wait for the client.
+
+        ``is_ours`` is true once the leader has taken over. ``seen`` is the index of the first command that remained at
+        the previous step.
+        """
         selection = self._machine.cancelling.get(begun_at)
         if selection is None or not self._is_acting():
             self._watched.discard(begun_at)

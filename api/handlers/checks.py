@@ -1,4 +1,4 @@
-"""``command.check``: puts commands to the checks of a submission, and stops short of the log."""
+"""Serves ``command.check``, which checks commands as a submission would, but appends nothing to the log."""
 
 from __future__ import annotations
 
@@ -70,8 +70,9 @@ class CheckCalls:
         why = self._obstacle(command, newest, kinds)
         same = next((each for each in reversed(generations) if each.is_command(command)), None)
         if same is not None:
-            # A row that has already failed as a replacement gets the same answer again. Otherwise each repeat of a run
-            # would use up an id for it. Nor does an outdated file undo the corrections that came after it.
+            # The cluster already has this exact command. If it was itself a replacement and has failed, it is not
+            # replaced again, or every repeat of a bulk run would use up another id. If a later command has replaced it,
+            # it is not run again either, so that an outdated file cannot undo a correction.
             has_failed_again = same.operation_id != command.operation_id and not was_stopped(same)
             if why or has_failed_again or same is not newest:
                 return _replay(same, why if same is newest and same.state in _WITHOUT_EFFECT else "")

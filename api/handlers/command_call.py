@@ -20,7 +20,8 @@ from ..commands import CommandRequest, Decision
 _P = ParamSpec("_P")
 
 Decide = Callable[[CommandRecord | None, int], Decision]
-"""Makes the reply from the command, if the applied entry has changed it, and that entry's index. It may raise."""
+"""Builds the reply once the entry is applied, or raises. It gets the changed command (None if the entry has not changed
+it) and the entry's index."""
 
 
 class CommandCall(Protocol):
@@ -39,7 +40,10 @@ class CommandCall(Protocol):
 
 
 class SingleCall(PendingCall, ProposalSink):
-    """A :class:`CommandCall` that was made alone. ``word`` says what becomes of the command, such as "cancelled"."""
+    """A :class:`CommandCall` for a request that names only one command.
+
+    ``word`` names the action in error messages, for example "cancelled".
+    """
 
     def __init__(self, loop: RaftLoop, request: CommandRequest, reply: Reply[Decision], word: str) -> None:
         self._loop = loop

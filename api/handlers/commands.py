@@ -158,7 +158,7 @@ class CommandCalls:
 
     @serves(DismissContradiction)
     def dismiss(self, request: DismissContradiction, reply: Reply[Dismissal]) -> None:
-        """The command itself may have been forgotten."""
+        """Dismiss a contradiction. This also works after the cluster has forgotten the command itself."""
         self.leading()
         check_note(request.note)
         if request.id not in self.machine.contradictions:
@@ -433,7 +433,10 @@ def _wrong(command: CommandRecord, why: str, next_step: str = "") -> WrongState:
 def _rule_out(
     tenure: Tenure, call: CommandCall, command: CommandRecord, ids: list[str], then: Callable[[], None]
 ) -> None:
-    """Call ``then`` unless the resource has executed one of these replacements, in history that a restore has lost."""
+    """Ask the resource about each replacement id in ``ids``, and call ``then`` if it has executed none of them.
+
+    After a restore, the log may not know of a replacement that has already run.
+    """
 
     def answered(answer: Answered | None) -> None:
         if call.ended:

@@ -1,4 +1,7 @@
-"""Runs an operator's request about many commands: the usual rule for each command, and few log entries for all."""
+"""Runs an operator's request about many commands.
+
+Each command is checked as in a request of its own, but many commands share one log entry.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,10 @@ from .command_call import CommandCall, Decide, deposed, unknown_whether
 _P = ParamSpec("_P")
 
 COMMANDS_PER_ENTRY = 128
-"""A node that catches up applies dozens of entries between two looks at the time, so each must be quick."""
+"""Applying an entry must be quick, because a node that catches up applies dozens of them before it checks the time."""
 BYTES_PER_ENTRY = 1 << 20
-"""The most bytes in an entry's commands, unless it has only one. Applying it hashes and archives them."""
+"""The limit on the total size of an entry's commands, which a single command may exceed. Applying the entry has to hash
+and archive all of them."""
 WAITING_MAX = 16
 """How many commands of one request can wait at the same time for their resource."""
 _ID_HEADER_BYTES = 3
@@ -67,7 +71,10 @@ class _Part:
 
 
 class JointCall(ProposalSink):
-    """Calls ``rule`` for each id of the request, and replies once. ``word`` is that of ``SingleCall``."""
+    """Calls ``rule`` for each id of the request, and sends one reply for all of them.
+
+    ``word`` names the action in error messages, for example "cancelled".
+    """
 
     def __init__(
         self,
@@ -87,13 +94,14 @@ class JointCall(ProposalSink):
         self._unstarted = deque(dict.fromkeys(request.ids))
         self._parts: list[_Part] = []
         self._unsent: deque[_Part] = deque()
-        """The parts that have begun and that :meth:`_sendable` has not passed yet."""
+        """The parts that have been started, and that :meth:`_sendable` has not yet taken or dropped."""
         self._waiting: set[_Part] = set()
         """The parts that have neither an entry nor an answer."""
         self._open = 0
         self._is_working = False
         self._is_scheduled = False
-        # A slow resource must not use up the caller's timeout. The caller sends the remaining ids again.
+        # No further command is started after a quarter of the timeout, so that a slow resource cannot use up all of it.
+        # The caller sends the remaining ids again.
         self._begin_until = loop.now() + int(request.limit_s * 1e9 / 4)
         self._call = PendingCall(loop, self._finish, request.limit_s, lambda: unknown("it was done", ""))
 
@@ -120,7 +128,7 @@ class JointCall(ProposalSink):
             return
         self._is_working = True
         self._start_some()
-        # An entry is appended in the step that made it, because what its rule has found out could become stale.
+        # Append the entries now. If they waited, the checks that ``rule`` has made for them could become outdated.
         if groups := list(_grouped(self._sendable(), min(BYTES_PER_ENTRY, self._loop.raft.options.entry_bytes_max))):
             data = [encode(_entry_of(group)) for group in groups]
             self._loop.propose_internal(EntryKind.OUTBOX, data, self._call.contained_sink(self), groups)
@@ -140,7 +148,7 @@ class JointCall(ProposalSink):
             self._waiting.add(part)
             try:
                 self._rule(self._request.single(part.id), part)
-            except Exception as error:  # The rule does not await, and the other commands are not concerned.
+            except Exception as error:  # This fails only one command. No cancellation can arrive here.
                 part.end(None, error)
             if self._unstarted and self._loop.now() - began > BUDGET_NS:
                 self._is_scheduled = True
@@ -190,7 +198,10 @@ class JointCall(ProposalSink):
         self._fail(keys, lambda part: unknown_whether(part.id, self._word))
 
     def _fail(self, keys: Sequence[list[_Part]], error: Callable[[_Part], FencepostError]) -> None:
-        """Leadership has ended. Even if this node regains it, nothing may follow the entries that were lost."""
+        """Fail the parts in ``keys``, because this node has lost leadership, and give up all parts that are unsent.
+
+        Even if the node is elected again, later commands must not overtake those whose entries were lost.
+        """
         self._is_working = True
         self._unstarted.clear()
         for part in self._unsent:
@@ -202,7 +213,7 @@ class JointCall(ProposalSink):
         self._advance()
 
     def _finish(self, _: None, failure: BaseException | None) -> None:
-        """Reply. After a timeout or a ``failure``, some parts are still open."""
+        """Send the reply. A part that is still open, after a timeout or a ``failure``, gets an unknown outcome."""
         body = Decisions([], [])
         for part in self._parts:
             if not part.ended:
@@ -211,7 +222,7 @@ class JointCall(ProposalSink):
                 body.decisions.append(part.decision)
             elif (error := part.error) and not isinstance(error, NotLeader):
                 body.errors.append(Undecided(part.id, error.code, error.message, error.outcome, error.next_step))
-        self._parts = []  # They refer to this object, and would otherwise wait for the garbage collector.
+        self._parts = []  # Break the reference cycle, so that the parts are freed at once.
         if body.decisions or body.errors:
             self._reply(body, None)
         else:

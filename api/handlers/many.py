@@ -1,4 +1,4 @@
-"""Operator requests about many commands: ``command.begin_cancel``, and ``command.cancel_many`` and its like."""
+"""Operator requests about many commands, such as ``command.begin_cancel`` and ``command.cancel_many``."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ACTIVATION_POLL_S = 0.02
 
 @dataclass
 class ManyCalls:
-    """Only the leader answers these requests. The rules for each command are those of ``single``."""
+    """Only the leader answers these requests. Each command is passed to the matching method of ``single``."""
 
     single: CommandCalls
 
@@ -64,7 +64,8 @@ class ManyCalls:
         tenure = self.single.leading()
         self.single.require_level("a request about many commands", MANY_LEVEL)
         check_note(request.note)
-        # Right after a failover no resource can be queried yet, and every inherited command would go in doubt.
+        # Wait for the resources to become active. Right after a failover they cannot be queried, so every command that
+        # the previous leader may have started would go in doubt.
         JointCall(self.single.loop, request, reply, rule, word).begin(tenure.can_soon_ask, ACTIVATION_POLL_S)
 
     @serves(BeginCancelling)

@@ -16,14 +16,17 @@ from ..method import Timed, serves
 from ..records import AppendRecords, DeleteCursor, GetLogInfo, ReadRecords, SaveCursor, TruncateRecords, is_stale
 
 CALLS_MAX = 8192
-"""The most calls that wait at once. Each follower that has caught up is one."""
+"""The most calls that may wait at once. Each reader that follows the log and has caught up uses one call."""
 APPENDING_BYTES_MAX = 32 << 20
 
 Answer = Callable[[Timed[Any]], Awaitable[Any]]
 
 
 class RecordCalls(LoopObserver):
-    """Only the leader answers, except a stale read. Once it is deposed, it sends its callers on to its successor."""
+    """Any node answers a stale read, and only the leader answers the other calls.
+
+    A deposed leader sends its waiting callers to the new leader.
+    """
 
     def __init__(self, loop: RaftLoop, answer: Answer | None, leader_address: Callable[[str], str]) -> None:
         """``answer`` is None if the node's state machine is not a ``Log``."""

@@ -71,7 +71,7 @@ class TransferCalls:
     successor: Callable[[], str]
     """The voter to try first for a transfer without a target; empty to leave the choice to the core."""
     requested_term: int = 0
-    """The last term whose leader an operator's request to this node has brought in."""
+    """The term that resulted from the last transfer or step-down that an operator requested from this node."""
 
     @serves(TransferLeader)
     def serve_transfer(self, request: TransferLeader, reply: Reply[Leader]) -> None:
@@ -81,7 +81,10 @@ class TransferCalls:
         self._after_drain(Drain(self.effects), request.limit_s, reply, partial(self._transfer, request.target))
 
     def offer(self, target: str, drain_s: float, is_wanted: Callable[[], bool], reply: Reply[Leader]) -> None:
-        """A transfer that can wait. It is given up if effects still run after ``drain_s``, or unless ``is_wanted``."""
+        """Transfer leadership to ``target`` if that interrupts no effect.
+
+        The transfer is given up if effects still run after ``drain_s``, or if ``is_wanted`` then returns False.
+        """
         drain = Drain(self.effects, drain_s)
 
         def transfer(call: PendingCall) -> None:
@@ -92,7 +95,7 @@ class TransferCalls:
             else:
                 self._transfer(target, call)
 
-        # The transfer's own deadlines end the call earlier.
+        # This timeout is only an upper bound. The drain and the transfer have shorter deadlines of their own.
         self._after_drain(drain, 2 * drain_s + 4 * self.loop.raft.options.election_timeout / 1e9, reply, transfer)
 
     def _transfer(self, target: str, call: PendingCall) -> None:

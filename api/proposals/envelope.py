@@ -30,10 +30,10 @@ _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _RESENT_HEAD = _HEAD + b"\x94"  # In msgpack, this byte begins an array of four.
 RECORDED_HEAD = _HEAD + b"\x9a"  # This one begins an array of ten.
 RECORDED_BYTES_MIN = 4500
-"""With this much room beside a proposal, an entry can at least say why that proposal has had no effect."""
+"""The room that a :class:`Recorded` entry needs besides its proposal, so that it can at least hold an error message."""
 NOT_RUN = -1
 NOT_REPLAYED = "its SQL could not be replayed: "
-"""How the reason begins if an entry is abandoned, although its proposal has worked on the leader."""
+"""The start of the reason for abandoning a proposal that worked on the leader, but whose SQL failed when replayed."""
 _FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
 SNAPSHOT_MAGIC = b"fpm"
@@ -102,22 +102,23 @@ class Delivery(Envelope, frozen=True):
 class Recorded(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
     """A proposal or a migration together with what it did on the leader. It needs ``RECORDED_LEVEL``.
 
-    It counts only in ``term``, and only if the machine has applied ``base`` proposals and has ``version``.
+    The entry takes effect only if its Raft term is ``term``, the machine has applied exactly ``base`` proposals before
+    it, and the machine's version is ``version``.
     """
 
     proposal: bytes
-    """The entry that it would be if every node ran the program."""
+    """The plain entry, which the leader would have appended with ``apply_on="all"``."""
     term: int
     base: int
     version: int
     time_ns: int
-    """That of its context."""
+    """The ``time_ns`` of the context that ``apply`` got on the leader."""
     status: int
-    """A :class:`Status`, or ``NOT_RUN`` if its id was known."""
+    """A :class:`Status`, or ``NOT_RUN`` if the leader did not run the proposal, for example because it knew the id."""
     result: bytes
     reason: str
     script: bytes
-    """What it has written, in the machine's own format."""
+    """The writes that the proposal made on the leader, in the machine's own format."""
     enqueued: Sequence[Enqueued]
 
 
@@ -186,12 +187,12 @@ def decode_recorded(data: bytes) -> Recorded | None:
 
 
 def proposal_in(entry: bytes) -> bytes:
-    """The entry without what the leader has recorded."""
+    """The plain entry inside a :class:`Recorded` entry. Any other entry is returned unchanged."""
     return recorded.proposal if (recorded := decode_recorded(entry)) else entry
 
 
 def decode_envelope(data: bytes) -> Envelope | None:
-    """Return None if ``data`` is not an envelope. For a recorded entry, pass :func:`proposal_in` of it."""
+    """Return None if ``data`` is not an envelope. Unwrap a recorded entry with :func:`proposal_in` first."""
     if data[:4] != _HEAD:
         return None
     try:

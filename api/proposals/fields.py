@@ -20,9 +20,9 @@ Record = types.StructType | types.DataclassType | types.TypedDictType | types.Na
 _NO_DEFAULT = object()
 
 IN_MODELS = "*"
-"""Among the dispensable fields, this asks the leader to check the fields of Pydantic models too.
+"""A marker in the list of dispensable fields, which asks the leader to check the fields of Pydantic models too.
 
-Only a client asks for that. The leader knows the types of the other members, and checks their models against those.
+Only clients send the marker. Members do not need it, because the leader knows their types and checks against those.
 """
 
 

@@ -15,7 +15,7 @@ from ...base.errors import (
 from .envelope import NOT_REPLAYED, ApplyResult, Status
 
 IF_FORGOTTEN = "read the state before proposing it again, because its id may have been forgotten"
-"""The next step if a try has an unknown outcome, and the id has expired before the next try."""
+"""The advice for a caller whose proposal had an unknown outcome, and whose id expired before the retry."""
 
 _REFUSALS: dict[int, type[FencepostError]] = {
     Status.REUSED: OperationIdReused,

@@ -38,7 +38,7 @@ class Fields:
     """For each field that ``--map`` names, the column that it is taken from."""
 
     def mapped(self, columns: dict[str, str]) -> Fields:
-        """A copy with these columns. An option may name a mapped column by its old name or by its new one."""
+        """A copy that uses the ``--map`` in ``columns``. Other options may use a mapped column's old or new name."""
         renamed = {column: name for name, column in columns.items() if column not in columns}
         operation_id, lane, payload, *metadata = (
             renamed.get(path, path) for path in (self.operation_id, self.lane, self.payload, *self.metadata)
@@ -48,7 +48,7 @@ class Fields:
         )
 
     def column(self, path: str) -> str:
-        """What the input calls this field."""
+        """The name that this field has in the input, before ``--map`` renames it."""
         return self.columns.get(path, path)
 
     def renamed(self, value: Any, *, is_csv: bool) -> Any:
@@ -100,7 +100,7 @@ def _words(name: str) -> list[str]:
 
 
 def map_suggestion(missing: list[str], columns: list[str]) -> str:
-    """The options that would take the missing fields from the likeliest of these columns."""
+    """Suggest a ``--map`` option for each missing field, using the column with the most similar name."""
     options, free = [], list(columns)
     for name in missing:
         if column := likeliest(name, free):

@@ -1,4 +1,7 @@
-"""Asks the leader what submitting each row would do. A dry run reports that, and some real runs need it."""
+"""Asks the leader what submitting each row would do.
+
+A dry run reports the answers. A real run needs them for ``--replace``, and if its input is a results file.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,8 @@ class Forecaster:
         self._earlier = scratch_database(
             "CREATE TABLE lines (own_id TEXT PRIMARY KEY, digest BLOB, id TEXT, replaces TEXT) WITHOUT ROWID", stack
         )
-        """The first line with each id. The cluster may not have its command yet, and never does in a dry run."""
+        """The first input line with each id. The cluster cannot recognise a later duplicate, because it may not have
+        the first line's command yet, and a dry run never submits it."""
         self.may_submit = True
         self.knows_ids = True
 
@@ -54,7 +58,7 @@ class Forecaster:
     async def _ask(self, commands: list[Command]) -> list[Forecast]:
         found = await self._ask_exactly(commands)
         for at, forecast in enumerate(found):
-            # A real run tries this form too. See ``ReplayingRounded``.
+            # A real run retries with rounded numbers (see ``ReplayingRounded``), so the forecast does the same.
             if (
                 forecast.code == OperationIdReused.code
                 and (earlier := rounded(commands[at].payload)) != commands[at].payload
@@ -111,7 +115,10 @@ class Forecaster:
 
 
 class Rehearsal(Forecaster):
-    """For a dry run. It also has the leader bind the new payloads, and goes on if the leader cannot answer."""
+    """The forecaster of a dry run. It also asks the leader whether the payloads of new commands fit the effect.
+
+    A check that the leader cannot make is noted in ``unchecked``, and the dry run goes on.
+    """
 
     def __init__(
         self,
@@ -126,7 +133,8 @@ class Rehearsal(Forecaster):
         super().__init__(client, kinds, report, stack)
         self._target, self._needs_leader = target, needs_leader
         self._no_ids = self._no_values = target.unreachable
-        """Why the leader is no longer asked about ids, and about values."""
+        """Why the leader cannot check ids, and why it cannot check values. Once a reason is set, that check is
+        skipped."""
         self._no_values = self._no_values or target.unknown_name
         self.unchecked: dict[str, None] = {}
         """What could not be checked, and why."""
@@ -135,7 +143,7 @@ class Rehearsal(Forecaster):
         rows = await super()._foreseen(rows)
         new = [row for row in rows if isinstance(row, Row) and row.forecast and not row.forecast.state]
         misfits = await self._misfits([row.command for row in new]) if new else []
-        # The header's message is preferred, because it suggests the option that helps.
+        # The local check for missing fields comes first, because its message can suggest a ``--map`` option.
         unknown = self._target.unknown_name if self._needs_leader else ""
         found = {
             row.line: self._target.misfit(row.command) or unknown or why for row, why in zip(new, misfits, strict=True)

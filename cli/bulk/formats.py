@@ -208,7 +208,7 @@ def _csv_rows(
 ) -> Iterator[CsvRow]:
     """Convert each CSV row to an object of strings. Guessing types would turn the postcode 01234 into a number.
 
-    ``names`` has the columns as the objects spell them.
+    ``names`` has each column's key in those objects.
     """
     head, header, delimiter, is_padded = table
     is_results_file = bool(table.result_positions)

@@ -54,13 +54,13 @@ class Recorded(NamedTuple):
     """The id under which the command has run."""
     fate: Fate
     status: Status | None
-    """It is only recorded by a run that writes a results file."""
+    """The command's state, result and error. Only a run with ``--results`` records these."""
     is_own: bool = True
-    """False if it may have been recorded in another history than this cluster's."""
+    """False if the line may have been recorded for another cluster, or for another incarnation of this one."""
     is_unnamed: bool = False
-    """Whether a release that did not name the cluster has recorded the same fate."""
+    """Whether the file also has this fate from an older release, which did not record the cluster's id."""
     is_believed: bool = False
-    """Whether the cluster need not be asked."""
+    """Whether this record can be trusted without asking the cluster."""
 
 
 class Journal:
@@ -80,7 +80,7 @@ class Journal:
         self._path = path
         self._lines = scratch_database(_SCHEMA, stack)
         self._last_ids: dict[_Owner, str] = {}
-        """For each owner in the file, the id of the last command that it has recorded."""
+        """For each cluster and incarnation in the file, the id of the last command that was recorded for it."""
         self._owner = _Owner()
         self._is_founded_again = False
         self._has_forgotten = True
@@ -120,7 +120,10 @@ class Journal:
             self._warn(f"--resume-file {self._path}: the lines from cluster {cluster} do not count here")
 
     def recall(self, row: Row) -> Recorded | None:
-        """How the row has ended in an earlier run. Unless that ``is_believed``, :meth:`confirm` has to check it."""
+        """How the row ended in an earlier run.
+
+        Unless the result's ``is_believed`` is set, pass it to :meth:`confirm`.
+        """
         if not self._last_ids:
             return None
         found = self._lines.execute(
@@ -140,7 +143,7 @@ class Journal:
         return Recorded(ran_as, Fate(fate), status, bool(own), found[0][:3] == (*_Owner(), fate), is_believed)
 
     async def confirm(self, row: Row, recorded: Recorded) -> Recorded | None:
-        """What was recorded, with the command's present status, if it still stands. None means: submit the command.
+        """Check ``recorded`` with the cluster. Returns it with the current status, or None if the row must be sent.
 
         Raises :class:`Unconfirmed` if the cluster may have executed and then forgotten the command, because
         submitting it could then execute it twice.
@@ -156,7 +159,8 @@ class Journal:
             if recorded.is_own or (self._has_forgotten and recorded.is_unnamed):
                 state = CommandState.FAILED if is_failure else CommandState.SUCCEEDED
                 return recorded._replace(status=recorded.status or Status(state, "", _FORGOTTEN))
-            # Under another id than before, the resource would not recognise a repeat.
+            # Submitting the row could execute it twice if the cluster has forgotten the command, or if the command
+            # succeeded under another id, so that the resource would not recognise the repeat.
             if self._has_forgotten or (recorded.operation_id != row.command.operation_id and not is_failure):
                 raise Unconfirmed(
                     f"the resume file says {recorded.fate}, but this cluster has never had the command, or has "

@@ -14,7 +14,7 @@ RESULT_COLUMNS = (ID_COLUMN, STATE_COLUMN, "fencepost_result", "fencepost_error"
 """The columns that a results file adds. They are left out when such a file is submitted."""
 
 _MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32-le",  # It begins like the mark of UTF-16, so it is tried first.
+    codecs.BOM_UTF32_LE: "utf-32-le",  # This must come first, because it begins with the mark of UTF-16.
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
@@ -23,7 +23,7 @@ _MARKS = {
 
 
 class EarlierResult(dict[str, str]):
-    """The cells of a row from a results file, without the ones that were added."""
+    """The cells of a row from a results file, without the ``RESULT_COLUMNS``."""
 
     operation_id = state = ""
     """What the added cells say of the earlier run."""
@@ -48,19 +48,20 @@ class Table(NamedTuple):
 
 @dataclass(slots=True)
 class Layout:
-    """The reader fills this in."""
+    """The encoding and shape of the input. The reader fills in the fields as it reads."""
 
     encoding: str = ""
-    """At first the encoding that the user has named, if any. The file's own signs of an encoding prevail."""
+    """At first, the value of ``--encoding``. If the file's first bytes show an encoding, that one is used instead."""
     mark: bytes = b""
     """The byte order mark."""
     table: Table | None = None
     rows: dict[int, str | list[str]] | None = None
-    """If the rows are wanted, each CSV row by its line: as it is written, or as cells if it cannot be copied so."""
+    """The CSV rows by line number; None unless a results file is written. A row is kept as its original text, or as a
+    list of cells if it has the wrong length or comes from a results file."""
     gaps: dict[int, int] = field(default_factory=dict)
-    """For those of the ``rows`` that follow empty rows, the number of these."""
+    """By line number, how many empty rows come directly before that row."""
     unparsed: Iterable[str] = ()
-    """The lines from a row on that is not valid CSV."""
+    """The rest of the input, starting with the first row that is not valid CSV."""
 
     def codec_for(self, head: bytes) -> str:
         """The codec that reads a file with these first bytes."""

@@ -37,7 +37,7 @@ _OTHER_ERROR = re.compile(
 def is_error_value(cell: str) -> bool:
     """Whether the cell is what a spreadsheet shows in place of a value, such as ``#DIV/0!``, ``#NV`` or ``Err:502``."""
     if "#" not in cell and ":" not in cell:
-        return cell == "NaN"  # Data frames export it, and PostgreSQL stores it as a number.
+        return cell == "NaN"  # Data frames write this for a missing value, and PostgreSQL would accept it as a number.
     text = cell.strip().replace("\u00a0", " ")
     return bool(_OTHER_ERROR.fullmatch(text) or (text.isupper() and _MARKED_ERROR.fullmatch(text)))
 

@@ -58,7 +58,7 @@ class _Oddities:
             self._look_at_cell(row, column, cell)
 
     def look_at_encoding(self, row: Row, encoding: str) -> None:
-        """Text in another encoding is hardly ever valid UTF-8 too."""
+        """Warn if the line is valid UTF-8 despite ``--encoding``. Text in other encodings hardly ever is."""
         with suppress(UnicodeError):
             row.command.payload.decode().encode(encoding).decode()
             text = f"the line looks like UTF-8, and --encoding {encoding} garbles its letters; leave that option out"

@@ -1,4 +1,4 @@
-"""Sends a run's commands, and tells those that it has sent twice, as after a failover, from those of earlier runs."""
+"""Sends a run's commands, and distinguishes its own resends, as after a failover, from replays of earlier runs."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ class Report:
         self._outages: set[str] = set()
 
     def problem(self, ending: Ending) -> None:
-        """Takes each line that has an error, or whose command has one."""
+        """Call this for each line that ended with an error, or whose command has failed or has an error."""
         is_conflict = isinstance(ending.error, OperationIdReused)
         self._may_replace |= is_conflict or (
             (ending.fate is Fate.FAILED or not ending.error) and not ending.was_replaced
@@ -71,7 +71,7 @@ class Report:
             footer.append(
                 f"in doubt: {in_doubt} of the replayed commands; a real run stops there until they are resolved"
             )
-        for each in unchecked:  # TSV has no footer.
+        for each in unchecked:  # TSV output has no footer, so it gets warnings instead.
             (self._render.warning if self._render.format == "tsv" else footer.append)(f"not checked: {each}")
         footer += [*self._next_step(), "this was a dry run: nothing was submitted"]
         self._warn_of_more()
@@ -100,7 +100,7 @@ class Report:
 
     def _columns(self, counts: Iterable[str]) -> list[str]:
         keys = [*counts]
-        if self._render.format == "table":  # Scripts read the columns of TSV by position.
+        if self._render.format == "table":  # TSV gets no optional columns, because scripts read it by position.
             keys += [key for key in ("replaced", "failed_earlier") if getattr(self._summary, key)]
         return [key.replace("_", " ") for key in keys]
 

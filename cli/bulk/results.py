@@ -44,7 +44,10 @@ _NEEDS_QUOTES = re.compile(r'[,;|\t"\r\n]|^ ')
 
 
 class Results:
-    """Raises :class:`UsageProblem` if the file cannot be written, so that nothing is sent then."""
+    """Collects the results of a run.
+
+    The constructor raises :class:`UsageProblem` if the file cannot be written, before any command is sent.
+    """
 
     def __init__(self, path: Path, layout: Layout, stack: ExitStack) -> None:
         self._is_device = path.exists() and not path.is_file()
@@ -120,7 +123,7 @@ class Results:
             return text.encode(encoding, "replace")
 
     def _store(self) -> None:
-        """A failure does not stop the run, which is more important than its report."""
+        """Move the formatted rows to the scratch database. A failure is kept for later, so that the run can go on."""
         try:
             if self._failure is None:
                 self._database.executemany("INSERT INTO results VALUES (?, ?)", self._formatted)
@@ -197,8 +200,8 @@ class _CsvShape:
         added = [each and (each if _is_plain(each) else self._inert(each)) for each in outcome]
         if row and isinstance(row, str):
             return self._separator.join((row.rstrip("\r\n"), *added)) + self.ending
-        # The outcome belongs in its columns. A row of the wrong length gets fields beyond them, so that it is still
-        # refused if the file is submitted without a correction.
+        # Pad or cut the row to the header's width, so that the results land in their columns. A row of the wrong length
+        # also gets extra fields after the results, so that it is refused again unless the user corrects it.
         width = len(self._table.header)
         own = [*row[:width], *[""] * (width - len(row))]
         own = [cell for at, cell in enumerate(own) if at not in self._earlier_results]
@@ -206,7 +209,7 @@ class _CsvShape:
         return self._separator.join((*map(_quoted, own), *added, *map(_quoted, beyond))) + self.ending
 
     def _inert(self, text: str) -> str:
-        """A cell that no spreadsheet takes for a formula, even if it splits the line at another delimiter."""
+        """Escape the text so that no spreadsheet runs it as a formula, even one that assumes another delimiter."""
         if not text.isascii():
             text = text.encode(self._encoding, "backslashreplace").decode(self._encoding)
         if len(text) > CELL_CHARACTERS_MAX:

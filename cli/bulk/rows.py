@@ -32,7 +32,8 @@ class Row:
     cells: Cells | None = None
     """If the line is a CSV row, its values by column."""
     own_id: str = ""
-    """The id that the line gives, if the leader was asked. The command has another if it stands for a replacement."""
+    """The id in the input line; set only if the leader was asked for a forecast. If the line maps to a replacement,
+    ``command`` has the replacement's id instead."""
     forecast: Forecast | None = None
     is_repeat: bool = False
     """Whether an earlier line is known to have the same command."""

@@ -187,7 +187,7 @@ class BulkRun:
         self._count(Ending(row.line, command.operation_id, fate, failure, status, replayed))
 
     def _end(self, row: Row, fate: Fate, error: FencepostError | None = None) -> None:
-        """End a line without an answer about its command."""
+        """Count a line for which the cluster has not reported the command's state."""
         self._count(Ending(row.line, row.command.operation_id, fate, error))
 
     def _count(self, ending: Ending, *, stops: bool = False) -> None:

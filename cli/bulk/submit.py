@@ -214,7 +214,7 @@ class _Bulk:
 
 
 def _check_distinct(results: os.PathLike[str], stream: IO[bytes], resume_file: os.PathLike[str] | None) -> None:
-    """A slip of the hand must not overwrite the only copy of the input, or the record of what was done."""
+    """Refuse a ``--results`` path that would overwrite the input or the resume file."""
     if os.fspath(results) == "-":
         raise UsageProblem("--results needs a file, because the summary goes to stdout; nothing was sent")
     what = "the resume file" if resume_file and os.path.realpath(resume_file) == os.path.realpath(results) else ""

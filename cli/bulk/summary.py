@@ -101,7 +101,7 @@ class Summary:
     repeated: int = 0
     """In a dry run, the lines that equal an earlier one."""
     known: Counter[str] = field(default_factory=Counter)
-    """In a dry run, the other lines whose command the cluster has, by its state."""
+    """In a dry run, the lines whose command the cluster already has, by the command's state. It omits ``repeated``."""
     formatted_numbers: list[str] = field(default_factory=list)
     """The CSV columns that have values such as ``12,50`` or ``#DIV/0!``."""
     ambiguous_dates: list[str] = field(default_factory=list)

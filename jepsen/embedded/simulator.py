@@ -32,7 +32,8 @@ T = TypeVar("T")
 _LATENCY_NS = (MILLISECOND // 10, MILLISECOND // 2)
 _SYNC_NS = (MILLISECOND // 2, 2 * MILLISECOND)
 _UNTIMED_THREADS = ("fencepost-loading", "fencepost-initial-state", "fencepost-results")
-"""A running node never waits for these. Drawing delays for them would change the runs of users' seeds."""
+"""These threads get no simulated delays. A running node never waits for them, and drawing random delays would change
+what users' existing seeds do."""
 
 
 def simulate(main: Coroutine[Any, Any, T], *, seed: int = 0, timeout_s: Duration = 3600) -> T:

@@ -234,7 +234,7 @@ class Liveness:
 
     @contextmanager
     def without_priorities(self) -> Iterator[None]:
-        """For checks that follow one leader, which must not hand over meanwhile."""
+        """Turn priorities off within the block, for checks that need the leader to stay the same."""
         priorities = {host: host.priority for host in self._world.hosts.values() if host.priority}
         for host in priorities:
             host.priority = 0

@@ -1,4 +1,4 @@
-"""The ending in which only a random majority of the voters is healed, and the other voters never return."""
+"""Ends a run by healing only a random majority of the voters. The other voters never return."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MAJORITY_ONLY = "observed.majority-only"
 LEFT_BEHIND = "observed.survivor-behind"
 """One of the survivors needed a snapshot when the others were lost."""
 ABSENCE_SHARE = 0.6
-"""The share of these endings in which some survivors are down until the others are lost."""
+"""The share of such runs in which some survivors are kept down until the other voters are lost."""
 SEGMENT_WRITES = 8
 SMALL_SEGMENT_BYTES = 16 << 10
 POLL_NS = 2 * MILLISECOND
@@ -50,7 +50,7 @@ def lose_minority(stage: Stage) -> None:
 
 
 def _end_changes(stage: Stage) -> None:
-    """A change of the members that began later could leave the survivors without a majority."""
+    """Stop the operator's membership changes, because a later change could leave the survivors without a majority."""
     procedures = stage.operator.procedures
     for procedure in procedures:
         procedure.ended = True
@@ -60,14 +60,17 @@ def _end_changes(stage: Stage) -> None:
 
 
 def _run_until(stage: Stage, holds: Callable[[], bool]) -> None:
-    """This only prepares a situation, so the run goes on if it does not come about."""
+    """Run until ``holds`` is true, or for ``PATIENCE_NS``.
+
+    This only sets up a situation, so a timeout is no failure.
+    """
     end_ns = stage.world.now_ns + PATIENCE_NS
     while stage.world.now_ns < end_ns and not holds():
         stage.world.run_for(POLL_NS)
 
 
 def _choose(stage: Stage, random: Random) -> list[str]:
-    """The nodes to lose, including all damaged ones. Empty if the cluster can spare no voter, or not all of those."""
+    """The nodes to lose, including all damaged ones. Empty if the cluster cannot spare them, or any voter."""
     world, rafts = stage.world, [node.raft for node in stage.properties.ledger.nodes.values()]
     if not rafts:
         return []
@@ -97,7 +100,8 @@ def _write_without(stage: Stage, names: list[str], random: Random) -> None:
     for name in names:
         stage.hold(name)
     reached = min((seen[name].raft.log.last_index for name in names if name in seen), default=0)
-    # A restarted node finds its log compacted only by whole segments. Large ones would take too long to fill.
+    # On disk, the log is compacted only by whole segments, so pad the writes to fill one. Large segments get no
+    # padding, because filling them would take too long.
     segment_bytes = world.disk_settings.segment_bytes
     padding = "." * (segment_bytes // SEGMENT_WRITES if segment_bytes <= SMALL_SEGMENT_BYTES else 0)
     for _ in range(SEGMENT_WRITES):
@@ -110,7 +114,7 @@ def _write_without(stage: Stage, names: list[str], random: Random) -> None:
     for node in world.up():
         node.process.loop.call_soon(lambda loop: loop.feed(TakeSnapshot(loop.now())), node.loop)
     world.run_for(SNAPSHOT_NS)
-    # The loss comes just as the machines have executed a last write, whose commit no log has recorded yet.
+    # Lose the voters just after the machines have executed one more write, before any log has stored its commit index.
     if states := [node.driver.state for node in world.up() if node.driver]:
         before = [state.stored for state in states]
         _write(stage, "", 0)

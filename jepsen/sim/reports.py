@@ -6,12 +6,15 @@ from ...outbox.state.state import FollowUp
 
 
 class Reports:
-    """Below feature level 8, a restore renames a follow-up, and the new one may inherit the old one's ending."""
+    """Remembers the follow-ups of all incarnations.
+
+    Below feature level 8, a restore gives a follow-up a new id, and it may inherit the ending of its predecessor.
+    """
 
     def __init__(self) -> None:
         self._by_id: dict[str, tuple[int, FollowUp]] = {}
         self._made: dict[str, frozenset[tuple[int, int]]] = {}
-        """The terms and times of the endings that have had each id."""
+        """For each follow-up id, the term and time of every ending that has created a follow-up with that id."""
 
     def add(self, follow_up: FollowUp, incarnation: int) -> None:
         self._made[follow_up.id] = self._made.get(follow_up.id, frozenset()) | {(follow_up.term, follow_up.time_ns)}

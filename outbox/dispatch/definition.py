@@ -21,7 +21,7 @@ class Definition:
     on_end: Mapping[str, AnyOnEnd] = field(default_factory=dict)
     """The follow-up of each effect that has one."""
     left_out: Mapping[str, str] = field(default_factory=dict)
-    """The effects that are defined, but with which the adapter could not be built, each with the reason."""
+    """The effects that were left out of the adapter because their definitions do not compile, each with the reason."""
 
     @property
     def effects(self) -> frozenset[str]:

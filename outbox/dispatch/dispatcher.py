@@ -235,7 +235,7 @@ class Dispatcher:
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
 
     def _awaits_cancel(self, commands: list[CommandRecord]) -> bool:
-        """Whether an operator or a state machine has cancelled one of these commands, and its entry is to follow."""
+        """Whether an operator or a state machine has asked to cancel one of these commands, and that is pending."""
         machine = self._context.machine
         if machine.cancelling and any(is_being_cancelled(machine, each) for each in commands):
             return True

@@ -96,7 +96,9 @@ class InDoubtResolver:
             if error is not None or answer is QUERY_FAILED:
                 self._ledger.query_failed()
             elif answer and answer.found is Found.UNKNOWN and self._is_unusable(command.effect):
-                answer = QUERY_FAILED  # The query may be what is unusable, and may know more once it is repaired.
+                # The effect may be unusable because its query is broken. Treat this as a failed query, so that the
+                # resource is asked again after a repair.
+                answer = QUERY_FAILED
             if error is not None:
                 _LOG.warning(
                     "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)

@@ -39,7 +39,7 @@ class LateSuccess(NamedTuple):
 
 
 class LateSuccesses:
-    """Successes that are not in the log yet. ``unanswered`` is the table of that name in the ``EffectsContext``."""
+    """Successes that are not in the log yet. ``unanswered`` is ``EffectsContext.unanswered``."""
 
     def __init__(self, machine: OutboxState, node_loop: NodeLoop, unanswered: dict[int, float]) -> None:
         self._machine = machine
@@ -76,7 +76,8 @@ class LateSuccesses:
             if is_contradiction:
                 step = suggested("command show", name, "--history")
                 _LOG.error("late_success_contradicts_ending", resource=resource, operation=name, next_step=step)
-            # An operator's entry may be in the log and not applied yet, so the state machine has the last word.
+            # Report the success even if it contradicts nothing yet. An operator's resolution may be in the log and not
+            # applied, so only the state machine can decide whether there is a contradiction.
             if (is_news or is_contradiction) and self._machine.level >= CONTRADICTIONS_LEVEL:
                 reports.append(LateRow(name, position, attempt.number, result[:RESULT_BYTES_NOTED]))
         entries: list[OutboxEntry] = [Outcome(resource, token, part) for part in in_parts(outcomes) if part]
@@ -86,7 +87,11 @@ class LateSuccesses:
             propose(self._node_loop, *entries, applied=applied, failed=partial(self.keep, resource, token, successes))
 
     def _has_succeeded_since(self, command: CommandRecord, position: int) -> bool:
-        """If so, the command may be running again because that effect was lost, and an outcome would end the redo."""
+        """Whether the history already has a success after this lane position.
+
+        The command may then be running again, because the database has lost that effect. Recording the late success
+        would wrongly end the redo.
+        """
         is_redone = command.lane_position > position and command.operation_id in self._machine.losses.by_id[Lost.EFFECT]
         if is_redone and len(command.rows) >= HISTORY_ROWS_MAX:
             return True  # The success may have been trimmed from the history.

@@ -87,7 +87,7 @@ class LedgerCheck:
         self._checked_ns = 0
         """When the latest check began that has come to its end."""
         self._sampled_ns = 0
-        """When the latest sample began that has found nothing missing."""
+        """The start time of the latest sample in which no effect was missing."""
         self._failed_ns = 0
         """When the ledger last failed to answer."""
 
@@ -100,10 +100,10 @@ class LedgerCheck:
         return self.server if self.server and self.is_possible else ""
 
     def is_current(self, since_ns: int, first_asked_ns: int) -> bool:
-        """Whether the lost effects are known as of ``since_ns``. If nothing is under way for that, it is begun.
+        """Whether the ledger has been checked for lost effects since ``since_ns``. If not, this requests a check.
 
-        ``first_asked_ns`` is earlier if the caller has asked before, and has not waited for the answer. The check that
-        was made for it then still counts, and needs only a new sample.
+        If the caller has asked before and timed out, ``first_asked_ns`` is the time of that first request. A full check
+        since then still counts, and only a new sample is needed.
         """
         if not self.is_possible or self._required:
             return not self.is_due
@@ -248,7 +248,8 @@ class LedgerCheck:
         if self.held and self.held != was_held:
             _LOG.warning("commands_held", resource=name, reason=self.held.message, next_step=self.held.remedy)
         if not self.held and self._earlier_server not in ("", left):
-            # A pool may have more connections to the earlier server, and each would cost a handler its whole timeout.
+            # Make the pool drop its other connections to the earlier server. Each of them would make a handler hang
+            # until its timeout.
             yield from self._find_server(self._earlier_server)
         return not self.held
 
@@ -326,10 +327,10 @@ class LedgerCheck:
 
 
 def _filled(pages: Iterator[list[CommandRecord]]) -> Iterator[list[CommandRecord]]:
-    """Join short pages, because each look-up costs a transaction. A page that is held back is replaced by an empty one.
+    """Join short pages, because each look-up in the ledger costs a transaction.
 
-    So each step still reads one block of the archive at most. The newest successes are not held back, because they
-    show whether anything is lost, and so whether commands must wait.
+    While it collects, this yields empty pages, so that each step still reads at most one block of the archive. The
+    newest successes are yielded at once, because they show whether anything is lost, and so whether commands must wait.
     """
     joined, wanted = list[CommandRecord](), 1
     for page in pages:

@@ -11,7 +11,7 @@ class Permits:
 
     @property
     def hold(self) -> Cause | None:
-        """Why the cluster must not begin any work. Once this is None, it stays so."""
+        """Why the cluster must not begin any work. After this has become None, it never changes again."""
         return None
 
     async def admit(self, name: str, resource: Resource) -> None:

@@ -24,7 +24,7 @@ from .calls.batch import storable
 DEFAULT_ATTEMPTS = 10
 
 OVERTAKEN = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
-"""The outcome of a follow-up that is dropped (see ``repeated_reports``). :func:`judge` recognises this very object."""
+"""The outcome of a follow-up that is dropped (see ``repeated_reports``). :func:`judge` checks for it by identity."""
 
 
 @dataclass(frozen=True, slots=True)

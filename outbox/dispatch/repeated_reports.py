@@ -1,11 +1,12 @@
 """Decides what becomes of a follow-up or a command whose resource may have had its successor before a restore.
 
-A follow-up with a stable id can meet two things at its resource that a restored log knows nothing of:
+A restored log does not know which follow-ups were delivered after the backup. For a follow-up with a stable id, the
+resource may already have received:
 
 - The same ending. The resource recognises the id, unless it is ``keyed`` and has forgotten it. If the command's result
   differs this time, a ledger may refuse the id, which also means that the ending is delivered.
-- A later ending. The follow-up is then dropped. It would overwrite that ending for good, because the resource would
-  take the later ending for a repeat when this log reaches it.
+- A later ending. The follow-up is then dropped, because it would overwrite the later ending for good: when this log
+  sends the later ending again, the resource would ignore it as a repeat.
 
 A client's command may have been replaced in the lost time, and its replacement executed under another id. If a ledger
 has that id, the command fails as a replaced one, and is not executed.
@@ -37,11 +38,11 @@ _DELIVERED = AttemptOutcome(AttemptStatus.SUCCEEDED, OMITTED_RESULT, "", True)
 _MAY_HAVE_RUN = "it may have been applied before the restore"
 _KEY_EXPIRED = f"{_MAY_HAVE_RUN}, and its idempotency key may have expired"
 _ENDINGS_IN_ORDER = ("in-doubt", "dead", "failed", "cancelled", "succeeded")
-"""A state counts as a later ending than those before it."""
+"""The endings of a command, from the earliest to the latest."""
 
 
 def judged(command: CommandRecord, outcome: AttemptOutcome) -> AttemptOutcome:
-    """The outcome to record, given the one that the resource has returned."""
+    """The outcome to record. If a ledger refuses a stable id as already used, the follow-up counts as delivered."""
     is_refused = outcome.status == AttemptStatus.FAILED and outcome.error.startswith(ID_REFUSED)
     return _DELIVERED if is_refused and is_stable_id(command.operation_id) else outcome
 
@@ -106,7 +107,7 @@ class RepeatedReports:
         again, and so would a ``keyed`` one that has forgotten its key since.
         """
         if not is_stable_id(follow_up.operation_id) or any(row.state in AT_REST for row in follow_up.rows):
-            return ""  # If it has been in doubt, a query or an operator has found that it was not applied.
+            return ""  # It was already in doubt or ended, and a query or an operator has decided that it may run.
         if not (reported := self._reported_by(follow_up)) or reported[1].state == CommandState.IN_DOUBT:
             return ""
         if not _has_unknown_past(first := self._first_command(follow_up)):
@@ -118,7 +119,8 @@ class RepeatedReports:
     async def overtaken(self, later: dict[str, list[str]]) -> dict[str, AttemptOutcome]:
         """The outcomes of the commands in :meth:`successors` that must not be executed.
 
-        A resource without a ledger cannot be asked, so a doubt that the restore has caused is never reported there.
+        A resource without a ledger cannot be asked what it has received. For such a resource, ``later`` has only the
+        follow-ups which report that the restore has put a command in doubt, and all of them are dropped.
         """
         resource = capabilities(self._resource)
         if not resource._has_ledger:
@@ -138,5 +140,8 @@ def _replaced(replacements: list[str], applied: set[str]) -> AttemptOutcome:
 
 
 def _has_unknown_past(command: CommandRecord) -> bool:
-    """Whether an earlier incarnation may have ended the command. Even ``keep_rows`` can lack its last endings."""
+    """Whether an earlier incarnation may have ended the command without this log knowing of it.
+
+    This can happen even with ``keep_rows``, because the last endings may not have been copied to the source.
+    """
     return any(row.note == UNRECORDED for row in command.rows)

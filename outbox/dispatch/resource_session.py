@@ -244,7 +244,7 @@ class ResourceSession:
         return is_being_cancelled(self._context.machine, command) or bool(gate.withholds and gate.why_withheld(command))
 
     def _unless_cancelling(self, command: CommandRecord | None) -> CommandRecord | None:
-        """A command that only waits for its cancellation needs no operator."""
+        """The command, or None if it is about to be cancelled and so needs no attention from an operator."""
         return None if command is None or is_being_cancelled(self._context.machine, command) else command
 
     def check_effects(self) -> None:
@@ -477,7 +477,7 @@ class ResourceSession:
 
 
 def _earliest(first_ns: int, second_ns: int) -> int:
-    """The earlier of two times, of which 0 means never."""
+    """The earlier of two times. A time of 0 means never."""
     return min(first_ns, second_ns) if first_ns and second_ns else first_ns or second_ns
 
 

@@ -55,7 +55,7 @@ class SourceGate:
     def look_up_at_claim(
         self, resource: Resource, token: FencingToken
     ) -> Callable[[], Awaitable[list[Outcome]]] | None:
-        """What to ask the resource after the first claim of a term. The outcomes are recorded before the activation."""
+        """A query to run after the term's first claim, or None. Its outcomes are recorded before the activation."""
         return None
 
     def prunable(self, below: int) -> int:

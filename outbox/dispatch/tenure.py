@@ -347,8 +347,8 @@ class Tenure:
     def pump(self) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
         if self.hold and self.recovered and not self._context.permits.hold:
-            # The earlier incarnation may have run until the release, and executed what has come due during the hold.
-            # So the unfinished commands are taken over only now.
+            # The cluster has just been released. The old cluster may have run until now, and executed commands that
+            # came due during the hold. So the recovery of unfinished commands starts again.
             self.hold, self.recovered, self._unrecorded = None, False, None
             self._stages.begun("fence", self._context.clock.monotonic_ns())
         if self._unrecorded is not None:

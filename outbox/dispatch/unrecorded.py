@@ -95,7 +95,7 @@ class UnrecordedAttempts:
             _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=commands)
 
     def scan_dead(self) -> Scan:
-        """Mark the dead letters, which an earlier incarnation may have redriven."""
+        """Mark the inherited dead letters as possibly applied, since an earlier incarnation may have redriven them."""
         machine, start = self._context.machine, self._start
         for part in in_slices(chain(*map(dict.values, machine.dead.values())) if start.term else ()):
             self._unmarkable |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}

@@ -25,7 +25,7 @@ _LOG = get_logger("fencepost.effects")
 
 CHECK_MIN_NS = SECOND // 10
 CHECK_MAX_NS = 5 * SECOND
-"""While a due command is held, the pause between two checks grows from the first value to the second."""
+"""While a due command is held, the pause between two checks grows from ``CHECK_MIN_NS`` to ``CHECK_MAX_NS``."""
 CHECK_UNUSED_NS = 60 * SECOND
 """The pause while no due command is held. Each check may leave an error in the target's log."""
 CHECK_TIMEOUT_S = 60.0
@@ -39,15 +39,15 @@ class UnusableEffects:
         self._capabilities = capabilities(definition.resource)
         self._dispatcher = dispatcher
         self._reported: Mapping[str, str] | None = None
-        """What the adapter said last. It does not know of the effects that were left out of it."""
+        """The adapter's latest ``unusable_effects``. It lacks the effects in ``Definition.left_out``."""
         self.reasons: dict[str, str] = {}
-        """Why each unusable effect is so. It is empty until the resource has been claimed."""
+        """The reason for each unusable effect. It is empty until the resource has been claimed."""
         self.is_checking = False
         self._checked_ns = 0
         self._checks_with_commands = 0
 
     def follow(self) -> None:
-        """Take over what the adapter has found out, in a claim, a check or a call."""
+        """Update ``reasons`` from the adapter, which can find unusable effects during a claim, a check or a call."""
         reported: Any = self._capabilities.unusable_effects
         if reported == self._reported:
             return

@@ -41,7 +41,7 @@ class UnusableEffect(NamedTuple):
     effect: str
     reason: str
     waiting: CommandRecord | None
-    """A due command that waits for it."""
+    """One of the due commands that wait for this effect, if there are any."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -56,7 +56,7 @@ class CallFacts:
     was_ok: bool
     """Whether the previous assessment found the resource ``ok``."""
     has_new_failure: bool
-    """Whether an attempt has failed transiently since that assessment."""
+    """Whether an attempt has failed transiently since the previous assessment."""
     turned_away: CommandRecord | None
     """An unfinished command for which the resource has repeatedly not been ready."""
 
@@ -163,14 +163,21 @@ class Rewrite(Struct, frozen=True):
 
 
 class ChangedResult(Struct, frozen=True):
-    """The first entry that a node has applied again with another outcome. `change` completes a sentence about it."""
+    """The first entry whose outcome was different when a node applied it a second time.
+
+    `change` describes the difference, for example "has another result".
+    """
 
     entry: Int64
     change: str
 
 
 class Overruled(Struct, frozen=True):
-    """A node has given way at this entry, although no majority without unconfirmed copies was against it."""
+    """A sign that the cluster may have kept the wrong state at this entry.
+
+    Either the node gave way to a tie, a minority or an unconfirmed copy, or an operator has kept its state although it
+    contradicts what callers were told.
+    """
 
     entry: Int64
     reason: str
@@ -179,8 +186,8 @@ class Overruled(Struct, frozen=True):
 class Drift(Struct, frozen=True):
     """How a node's outcomes compare with those that callers were told while the replicas were split.
 
-    Among the entries from ``since`` up to ``through``, at least ``count`` had another outcome, from ``first`` on.
-    For ``unknown`` others, the log does not say what the caller was told.
+    The node has compared the entries from ``since`` to ``through``. At least ``count`` of them had a different outcome,
+    and ``first`` is the index of the first. Another ``unknown`` entries could not be compared.
     """
 
     since: int = 0
@@ -191,7 +198,7 @@ class Drift(Struct, frozen=True):
 
 
 class Tables(Struct, frozen=True):
-    """A hash of each table of a split replica, from the scan that began at ``index``. The schema's name is empty."""
+    """A hash of each table of a split replica, from the scan that began at ``index``. The key "" is the schema."""
 
     index: int
     hashes: dict[str, int]
@@ -228,11 +235,11 @@ class NodeFacts(Struct, kw_only=True, omit_defaults=True):
     """The nodes of a second cluster of this id that dial this node, each with the reason."""
     priority: int = 0
     unfit: str = ""
-    """Why a node that has a priority should not be given leadership now."""
+    """Why this node should not be given leadership now. Only a node with a priority reports this."""
     reaches: Sequence[str] = ()
-    """The members to which a node that has a priority is connected in both directions."""
+    """The members to which this node is connected in both directions. Only a node with a priority reports this."""
     requested_term: int = 0
-    """The current term, if an operator's request to this node has brought in its leader."""
+    """The current term, if it resulted from a transfer or step-down that an operator requested from this node."""
     # Nodes that differ in these do not talk to each other. So only a client that asks all nodes can compare them.
     cluster_id: str = ""
     incarnation: str = ""

@@ -40,7 +40,7 @@ REFILL_NS = 5 * SECOND
 """A source that holds back rows for a resource with nothing to do takes some within this time."""
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
 AFTER_CANCELLATION = "cannot be used again after its cancellation"
-"""A part of the error of a row that was written after its id was cancelled. The remedy follows it."""
+"""These words are in the error of a row that was written after its id was cancelled. The remedy comes after them."""
 _REDO_REMEDY = (
     f"rows with {EFFECT_LOST} go on once their effects are redone or given up; see:  fencepost cluster losses"
 )
@@ -238,7 +238,11 @@ def _of_calls(name: str, seen: DispatchFacts) -> Iterator[Finding]:
 
 
 def _fail_too_often(calls: CallFacts) -> bool:
-    """The share of failures also rises when successes leave the window. That alone degrades no resource."""
+    """Whether so many attempts fail that the resource is degraded.
+
+    A healthy resource becomes degraded only after a new failure, because the share of failures also rises when old
+    successes leave the window.
+    """
     if calls.was_ok:
         return calls.has_new_failure and calls.transient_failures > calls.attempts * DEGRADED_SHARE
     return calls.transient_failures > calls.attempts * DEGRADED_SHARE / 2
@@ -253,7 +257,7 @@ def _held_by_effects(name: str, seen: DispatchFacts) -> Iterator[Finding]:
 
 
 def _unused_effects(name: str, resource: ResourceFacts) -> Iterator[Finding]:
-    """An unusable effect that holds back no work fails no check."""
+    """Notices for the unusable effects that delay no command. A notice does not fail the health check."""
     for effect, reason, waiting in resource.dispatch.unusable_effects if resource.dispatch else ():
         if resource.pause or not waiting:
             message = f"the effect {effect!r} is unusable: {reason}"

@@ -114,7 +114,7 @@ class ClientService(ClientAnswers):
         """For a relay's connection, the receipts of its commands by operation id. No client can send a receipt."""
         self.draining = False
         self._append_proposals = append_proposals
-        """A node that runs the application's machine may have to run the proposals first."""
+        """Appends proposals. With ``apply_on="leader"``, the leader runs them first, so a node can replace this."""
 
     # -- RequestHandler ---------------------------------------------------------------------------
 

@@ -26,7 +26,7 @@ def apply_end_cancel(state: OutboxState, entry: Entry, end: EndCancel) -> None:
 
 
 def is_selected(command: CommandRecord, begun_at: int, selection: BeginCancel) -> bool:
-    """A later redrive or redo overrides the selection, as it overrides any request to cancel."""
+    """Whether the selection includes the command. A command that was redriven or redone afterwards is excluded."""
     return command.lane_position < begun_at and bisect_right(selection.bounds, command.index) % 2 == 1
 
 

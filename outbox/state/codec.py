@@ -236,7 +236,7 @@ class Many(NamedTuple):
 
     entry_type: int
     shared: bytes
-    """The array of the single entry, with an empty id."""
+    """The fields that the single entries share: one of them, encoded with an empty id and without its two-byte head."""
     ids: list[str]
 
     @classmethod
@@ -255,12 +255,12 @@ class BeginCancel(NamedTuple):
     """Records a selection of commands that are to be cancelled, and must not start. Needs feature level 8."""
 
     bounds: list[int]
-    """In ascending order: the first log index of each range of commands, and the index after its last."""
+    """Ranges of log indexes, as ``[start, end, start, end, ...]`` in ascending order. Each end is exclusive."""
     note: str
 
 
 class EndCancel(NamedTuple):
-    """Forgets the selection of the entry at ``begun_at``, none of whose commands is left. Needs feature level 8."""
+    """Removes the selection that was recorded at the index ``begun_at``, once it is finished. Needs feature level 8."""
 
     begun_at: int
 
@@ -373,7 +373,7 @@ class Replace(NamedTuple):
     """The new command, encoded as an entry of its own."""
     original_id: str
     also_if_stopped: bool
-    """Whether a command is replaced that an operator has cancelled or discarded."""
+    """Whether to replace the original even if an operator has cancelled or discarded it."""
     incarnation: int = 0
     """The leader fills this in."""
 

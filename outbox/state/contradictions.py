@@ -25,7 +25,10 @@ _CONTRADICTED = "contradicted by the late success of attempt "
 
 
 def attempted_command(state: OutboxState, operation_id: str, position: int) -> CommandRecord | None:
-    """The command that had this id at this lane position. None if it is forgotten, even if its id is in use again."""
+    """The command that an attempt at this lane position belongs to.
+
+    Returns None if that command has been forgotten, even if a newer command now has its id.
+    """
     command = state.commands.get(operation_id)
     return command if command is not None and command.index <= position else None
 
@@ -50,8 +53,9 @@ def apply_late(state: OutboxState, entry: Entry, late: Late) -> None:
             continue
         note = f"{_CONTRADICTED}{attempt}, with the result "
         if _has_note(command, note):
-            continue  # A leader that was deposed before it saw its entry applied has proposed it again.
-        # A final state cannot change. The mark keeps such a command from being replaced, as if it had had no effect.
+            continue  # This is a duplicate from a leader that was deposed before it saw its first report applied.
+        # The command's final state cannot change. Setting ``maybe_applied`` keeps the command from being replaced,
+        # which would repeat its effect.
         maybe_applied = command.maybe_applied or command.state is not _SUCCEEDED
         _add_note(state, entry, command, note + (result.decode(errors="replace") or "null"), maybe_applied)
         _remove(state, operation_id)

@@ -26,7 +26,8 @@ _TAG_AT = len(FOLLOW_UP_PREFIX) + 12
 _DEV_INCARNATIONS_FROM = 1 << 32
 """``fencepost dev`` makes the incarnation of each new log from the time. Its runs must not share follow-up ids."""
 _TRIMMED_MAX = 8
-"""How many endings in one state may have left a full history, before the follow-ups of later ones are not found."""
+"""A full history drops old rows. A follow-up is still found if up to this many earlier endings in the same state have
+been dropped."""
 
 
 def is_stable_id(operation_id: str) -> bool:
@@ -34,19 +35,24 @@ def is_stable_id(operation_id: str) -> bool:
 
 
 def stable_id(state: OutboxState, command: CommandRecord, ending: str, count: int) -> str:
-    """The id for the command's entering the state ``ending``, after it has done so ``count`` times before."""
+    """The follow-up's id for a command that enters the state ``ending``, and has done so ``count`` times before."""
     text = f"{ending}:{count}:{_identity(state, command)}:{command.operation_id}"
     digits = hashlib.blake2b(text.encode(), digest_size=12).hexdigest()
     return f"{FOLLOW_UP_PREFIX}{digits[:12]}{_TAG}{digits[12:]}"
 
 
 def _identity(state: OutboxState, command: CommandRecord) -> str:
-    """What tells the command from others that have had its id, and is the same when a restored log gets it again."""
+    """A text that distinguishes the command from other commands that have had the same id.
+
+    The text stays the same if the command is submitted again to a restored log.
+    """
     name = command.operation_id
     if is_follow_up_id(name):
-        return ""  # No other command has had this id. The digest changes with the result that it reports.
+        # A follow-up's id is never reused. Its digest is left out, because the result that it reports may differ after
+        # a restore.
+        return ""
     if time_in_id_ns(name) and has_uuid_variant(name):
-        return command.digest.hex()  # Such an id is refused once its command is forgotten.
+        return command.digest.hex()  # A UUIDv7 cannot be reused: it is refused once its command is forgotten.
     first = state.incarnations[0][1] if state.incarnations else 0
     return f"{command.digest.hex()}:{state.rounds.of(command.index)}:{first if first >= _DEV_INCARNATIONS_FROM else 0}"
 
@@ -60,7 +66,8 @@ def _positional_id(state: OutboxState, command_id: str, ending: HistoryRow) -> s
 def incarnation_of(state: OutboxState, made: HistoryRow | CommandRecord) -> int:
     """The incarnation that has made this ending or follow-up.
 
-    A leader gives an index to the follow-ups that it inherits before it records its own incarnation.
+    A new leader gives indexes to inherited follow-ups before it records its own incarnation, so they count as made by
+    the earlier one.
     """
     return next((number for since, number in reversed(state.incarnations) if since < made.index), 0)
 
@@ -74,8 +81,9 @@ def times_entered(command: CommandRecord, ending: str, before: HistoryRow) -> in
 def new_follow_up_id(state: OutboxState, command: CommandRecord, resource: str) -> str:
     """The id of the follow-up for the ending that the command has just had.
 
-    An ending for the state machine gets a positional id, because a restore takes the machine back with the log. So does
-    an ending whose stable id is in use, which happens if an earlier ending was trimmed from a long history.
+    The id is positional in two cases. The first is a follow-up for the state machine, which must be delivered again
+    after a restore, because the machine is restored too. The second is a stable id that is already in use, which
+    happens if an earlier ending was trimmed from a long history.
     """
     row = command.rows[-1]
     if state.level >= STABLE_IDS_LEVEL and resource != MACHINE:
@@ -86,9 +94,9 @@ def new_follow_up_id(state: OutboxState, command: CommandRecord, resource: str) 
 
 
 def follow_up_id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
-    """The id of the follow-up that reports the history row ``ending``. It names no command if none is remembered."""
+    """The id of the follow-up that reports the history row ``ending``. That follow-up may not exist any more."""
     for name in _stable_candidates(state, command, ending) if state.level >= STABLE_IDS_LEVEL else ():
-        # A follow-up has the time of its ending. One with another time reports an ending that has left the history.
+        # A follow-up has the same time as its ending. A candidate with a different time belongs to another ending.
         if isinstance(waiting := state.index_queue.get(name), FollowUp):
             if waiting.time_ns == ending.time_ns:
                 return name
@@ -98,6 +106,9 @@ def follow_up_id_of(state: OutboxState, command: CommandRecord, ending: HistoryR
 
 
 def _stable_candidates(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> Iterator[str]:
-    """A full history may have lost earlier endings since this one was counted."""
+    """The stable ids that the follow-up of ``ending`` can have.
+
+    An id depends on the number of earlier endings, and a full history may have dropped some of those since.
+    """
     count, trimmed = times_entered(command, ending.state, ending), len(command.rows) >= HISTORY_ROWS_MAX
     return (stable_id(state, command, ending.state, count + more) for more in range(1 + trimmed * _TRIMMED_MAX))

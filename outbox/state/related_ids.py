@@ -47,7 +47,7 @@ def successor_of(operation_id: str) -> str:
 def replacement_id(operation_id: str) -> str:
     """The id of the command that replaces this one: ``a~r1`` for ``a``, then ``a~r2``. Empty if it would be too long.
 
-    A UUID is followed by another UUID, because a column or a provider may accept nothing else.
+    The replacement of a UUID is another UUID, because a database column or an API may accept only UUIDs.
     """
     if operation_id.translate(_DIGITS_TO_ZERO) == _NIL_UUID:
         digits = hashlib.blake2b(operation_id.encode(), digest_size=15, person=b"replacement").hexdigest()

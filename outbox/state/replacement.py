@@ -24,7 +24,7 @@ from .state import OutboxState
 from .uncertainty import Doubt, IncarnationStart, incarnation_start, may_have_been_applied
 
 REPLACEMENTS_MAX = 9
-"""How many replacements in a row are searched for one id."""
+"""The longest chain of replacements that is followed from one id."""
 
 _DEAD, _FAILED, _SUCCEEDED = CommandState.DEAD, CommandState.FAILED, CommandState.SUCCEEDED
 
@@ -34,7 +34,7 @@ class Replaced(NamedTuple):
 
     submitted: SubmitResult
     ended: list[CommandRecord]
-    """The original if it was a dead letter. It has become a failed command."""
+    """The original, if it was a dead letter, which this entry has turned into a failed command. Otherwise empty."""
 
 
 class NotReplaced(NamedTuple):
@@ -89,7 +89,7 @@ def why_irreplaceable(state: OutboxState, original: CommandRecord, new: Command,
 
 
 def replacement_ids(operation_id: str) -> list[str]:
-    """The ids that a command's replacement can have, and that one's, and so on."""
+    """The ids of a command's successive replacements, such as ``a~r1``, ``a~r2`` and so on."""
     found: list[str] = []
     while len(found) < REPLACEMENTS_MAX and (operation_id := replacement_id(operation_id)):
         found.append(operation_id)
@@ -124,11 +124,12 @@ def apply_replace(
     if was_stopped(original) and not replace.also_if_stopped:
         return NotReplaced(replace.original_id, "an operator has cancelled or discarded it")
     submitted = apply_command(state, entry, command)
-    if isinstance(submitted, Expired):  # The suffix has given the id the length and form of an old UUIDv7.
+    if isinstance(submitted, Expired):  # With its suffix, the new id happens to look like an expired UUIDv7.
         return submitted
     error = original.error + replaced_note(command.operation_id)
     if original.state is not _DEAD:
-        # Its retention starts again, because it is all that keeps the corrected row from running under the first id.
+        # Restart the original's retention period. If the original were forgotten, submitting the corrected row again
+        # would run it a second time, under the original id.
         if original.operation_id in state.by_id:
             state.ended.remove(original)
             state.ended.append(original)

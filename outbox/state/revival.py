@@ -28,12 +28,13 @@ ID_REFUSED = "OPERATION_ID_REUSED"
 """Starts the error text if a ledger has applied another command under the id."""
 FROM_THE_LEDGER = (ID_REFUSED, "LANE_SUPERSEDED")
 KEY_REUSED = "its key was used for another request"
-"""A part of the error text if the target says so. The other request may have been executed. It cannot be reworded."""
+"""These words are in the error text if the target reports that the idempotency key was used for another request, which
+may have been executed. They are replicated state, so they cannot be reworded."""
 _REPLACED = " (replaced by "
 
 
 def replaced_note(successor: str) -> str:
-    """The suffix for the error text of a command that was replaced. It cannot be reworded either."""
+    """The suffix for the error text of a command that was replaced. It is replicated, so it cannot be reworded."""
     return f"{_REPLACED}{successor})"
 
 

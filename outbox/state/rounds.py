@@ -1,8 +1,8 @@
 """Divides a log into *rounds*, so that no operation id is used for two commands of one round. Needs feature level 8.
 
-An id can be used again once its command is forgotten. So a new round begins when the first command is forgotten that
-has finished in the current one, which happens about once in each retention period. The ids of follow-ups depend on the
-round, because the log has no other way to tell a new command from an identical one that it has forgotten.
+An id can be used again once its command is forgotten. So a new round begins as soon as the cluster forgets a command
+that finished in the current round, which happens about once in each retention period. The ids of follow-ups depend on
+the round, because the log has no other way to tell a new command from an identical one that it has forgotten.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class Rounds(Struct, frozen=True, array_like=True):
     began_ns: int = 0
     """The cluster time at which the current round began."""
     began_after: tuple[int, ...] = ()
-    """The log index after which each round began, for as far back as a remembered command needs."""
+    """The log index after which each round began. Rounds that are older than every remembered command are dropped."""
 
     def of(self, index: int) -> int:
         """The round in which the command with this log index was submitted."""

@@ -79,7 +79,8 @@ class ArchiveHead(NamedTuple):
 class Additions(msgspec.Struct, omit_defaults=True):
     """The state of the feature levels from 3. It is stored as a map, so the field names are part of the format.
 
-    It must not get a sixteenth field, with which msgspec would write a longer header at every level.
+    Do not add a sixteenth field: msgspec would then write a longer map header, which changes the snapshots of all
+    feature levels.
     """
 
     fenced_terms: list[tuple[str, int]] = []

@@ -46,7 +46,7 @@ class AttemptVerdict(IntEnum):
     REJECTED = 8
     """Like FAILED, and the rejection covers the earlier attempts too. Needs feature level 4."""
     DROPPED = 9
-    """The follow-up is cancelled, because its resource may have a later ending. Needs feature level 8."""
+    """The follow-up is cancelled, because its resource may already know a later ending. Needs feature level 8."""
 
 
 class Ruling(IntEnum):

@@ -1,6 +1,7 @@
 """A faster form of ``apply_cancel`` for the commands that nothing has changed since they were submitted.
 
-A wrong file consists of such commands, and every node has to cancel each. The result must be exactly that of the rule.
+When an operator cancels a bulk submission of the wrong file, every node has to cancel very many such commands. The
+result must be exactly the same as with ``apply_cancel``.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _COMMITTED, _CANCELLED = CommandState.COMMITTED, CommandState.CANCELLED
 
 
 class UntouchedCancels:
-    """Serves one entry."""
+    """Cancels the untouched commands of one log entry."""
 
     def __init__(self, state: OutboxState, entry: Entry, cancel: Cancel) -> None:
         self._state = state
@@ -27,10 +28,11 @@ class UntouchedCancels:
         self._prefix_crc = row_prefix_crc(entry.index, entry.time_ns, _CANCELLED, NO_TOKEN)
 
     def cancel(self, operation_id: str) -> CommandRecord | None:
-        """Cancel the command and return it, or return None and leave it to the rule."""
+        """Cancel the command and return it. Returns None if the caller must use ``apply_cancel`` instead."""
         state, entry, row = self._state, self._entry, self._row
         command = state.by_id.get(operation_id)
-        # A compact command that is waiting has had no attempt, and one of this term has had no other leader.
+        # A waiting command whose record is still compact (no ``stored_digest``) has had no attempt. If it was submitted
+        # in this term, no other leader can have started it either.
         if command is None or command.stored_digest or command.state is not _COMMITTED or command.term != entry.term:
             return None
         if not is_current(state, entry, resource := command.resource, self._token):

@@ -28,7 +28,10 @@ def advance_commit_index(state: RaftState) -> bool:
 
 
 def known_committed(state: RaftState, event: KnownCommitted) -> None:
-    """Recover the commit index without a quorum, because the quorum may be waiting for this node's state."""
+    """Restore the commit index from what this node applied before its restart.
+
+    This must not need a quorum, because the other nodes may be waiting for a copy of this node's state.
+    """
     if event.index > state.commit_index and state.log.matches(event.index, event.term):
         state.commit_index = event.index
 

@@ -27,9 +27,10 @@ class Progress:
     matched_at: int = 0
     """When ``match_index`` last advanced, nanoseconds."""
     kept_up_at: int = 0
-    """When the follower last acknowledged new entries or the whole log, nanoseconds; at first, when it was added."""
+    """When the follower last acknowledged new entries or the whole log, nanoseconds. It starts as the time at which the
+    follower was added."""
     wants_state_until: int = 0
-    """Until when the follower counts as lacking its state, because it has asked for a copy, nanoseconds."""
+    """The follower has asked for a copy of the state, and counts as having no state until this time, nanoseconds."""
     lost_index: int = 0
     """If the follower has lost entries that it had acknowledged, its ``match_index`` before the loss; otherwise 0."""
     loss_probe: tuple[int, int] = (0, 0)

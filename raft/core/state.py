@@ -313,7 +313,7 @@ class RaftState:
         return self.configuration_at(self.commit_index)[1]
 
     def is_behind_log(self, peer: str) -> bool:
-        """Whether this leader can send the follower no entries until it has installed a snapshot."""
+        """Whether the follower must install a snapshot before this leader can send it any entries."""
         progress = self.progress.get(peer)
         return progress is not None and (
             progress.snapshot is not None or progress.next_index <= self.snapshot_only_index
@@ -329,9 +329,9 @@ class RaftState:
 
     @property
     def commit_needs_copy(self) -> bool:
-        """Whether this leader can commit nothing until a follower that is behind its log has a copy of the state.
+        """Whether this leader has a quorum only with followers that first need a copy of the state.
 
-        That copy must then not wait for anything to be committed.
+        In that case the copy must not wait for an entry to commit, or the cluster would deadlock.
         """
         if not self.whole_wanted:
             return False
@@ -512,7 +512,7 @@ class RaftState:
 
     def lease_bound(self) -> int:
         """The lease duration in nanoseconds: the shortest election timeout of this leader and its followers."""
-        # The copy lets other threads ask while the members change, as ``Leadership.holds`` does.
+        # Iterate over a copy, because ``Leadership.holds`` calls this from other threads while members may change.
         promises = [progress.promise for progress in self.progress.copy().values() if progress.promise]
         return min(self.options.election_timeout, *promises) if promises else self.options.election_timeout
 

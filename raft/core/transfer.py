@@ -37,7 +37,7 @@ def _heard_lately(state: RaftState, peer: str) -> bool:
 
 
 def _best_target(state: RaftState) -> str:
-    """The most up-to-date responsive voter of the incoming configuration that has its state."""
+    """The most up-to-date responsive voter of the incoming configuration that needs no copy of the state."""
     voters = state.configuration.voters
     candidates = [peer for peer in voters if _heard_lately(state, peer) and not state.waits_for_copy(peer)]
     return max(candidates, key=lambda peer: (state.progress[peer].match_index, peer), default="")

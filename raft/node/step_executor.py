@@ -61,7 +61,8 @@ class StepExecutor:
         )
         self._held: deque[Send | ReadChunk] = deque()
         self._withheld: deque[tuple[list[Entry], list[Any]]] = deque()
-        """Applied entries with their results, which the waiters do not get while the machine ``withholds`` them."""
+        """Applied entries and their results. They are kept from the waiters while the machine's ``withholds`` is
+        true."""
         self.durable_sequence = 0
         self.postponed = 0
         """The index up to which applying is postponed, or 0.

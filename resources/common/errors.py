@@ -57,7 +57,7 @@ def unusable(resource: str, effect: str, subject: str, why: object, *tried: str)
 
 
 def reason_of(error: ConfigurationError, resource: str, effect: str) -> str:
-    """The message of an error about an effect, without the names with which it begins."""
+    """The message of an error about an effect, without the prefix that names the resource and the effect."""
     return error.message.removeprefix(f"resource {resource!r}, effect {effect!r}: ")
 
 

@@ -25,7 +25,11 @@ class Known(NamedTuple):
     result: bytes
 
     def is_of(self, attempt: Attempt) -> bool:
-        """A follow-up with a stable id stays the same follow-up if its command has another result after a restore."""
+        """Whether this record is about the attempt's command.
+
+        A follow-up with a stable id also matches with another digest, because the result that it reports can differ
+        after a restore.
+        """
         if self.digest == attempt.digest:
             return True
         return bool(self.digest and self.result) and is_stable_id(attempt.operation_id)

@@ -76,7 +76,7 @@ def outcome_of(
 def tells_of_reused_key(text: str) -> bool:
     """Whether the body of a refusal blames the idempotency key. APIs agree on neither a status nor words for that.
 
-    A doubtful text counts, since a missed sign can lead to a second payment.
+    An ambiguous text counts as blaming the key, because overlooking a reused key can lead to a second payment.
     """
     return _REUSED_KEY.search(_ECHO.sub("", text)) is not None
 

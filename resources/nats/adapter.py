@@ -71,7 +71,7 @@ class NatsResource(LocalFenceAdapter):
         return self._templates[effect].required_fields()
 
     async def _try_binding(self, effect: str, attempts: Sequence[Attempt]) -> Binding:
-        """The stream's subjects and limits are those that were read last, at the claim or later."""
+        """Check the attempts against the stream's subjects and limits as they were last read, at the claim or later."""
 
         def build(attempt: Attempt) -> None:
             subject, body = template.bind(attempt)
@@ -87,7 +87,7 @@ class NatsResource(LocalFenceAdapter):
         return await try_each(build, attempts, "" if is_known else f"subjects and sizes were not checked: {why}")
 
     async def open(self) -> None:
-        """Connections are made on demand, so this only looks whether the stream now takes the unusable effects."""
+        """Check whether the stream now accepts the unusable effects. Connections are otherwise made on demand."""
         if self.unusable_effects:
             async with self._connection() as connection:
                 await self._read_stream(connection)

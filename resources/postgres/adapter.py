@@ -137,7 +137,8 @@ class PostgresResource(LedgerAdapter):
     async def open(self) -> None:
         """Connect, create the ledger, execute the schema and check every statement.
 
-        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. :class:`EffectUnusable` comes last.
+        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. It raises :class:`EffectUnusable` only after
+        everything else has succeeded.
         """
         async with self._lock:
             self._is_closed = False
@@ -182,7 +183,7 @@ class PostgresResource(LedgerAdapter):
             except BatchRefused:
                 singly = OneByOne(attempts)
             finally:
-                self._note_unusable()  # A batch notices that a table has been altered or dropped.
+                self._note_unusable()  # The batch may have found that a table was altered or dropped.
             for attempt in singly:
                 with singly.deciding():
                     singly.outcomes += await self._settle(token, holder, [attempt])

@@ -49,7 +49,7 @@ class Statement:
         self._types: list[Type] = []
         self._keys: list[str] = []
         self.problem: Exception | None = None
-        """The error with which the server last refused to prepare the statement. A lock or a timeout is none."""
+        """The error with which the server last refused to prepare the statement. Locks and timeouts do not count."""
         self.runs = Runs(numbered)
         """The form of this statement that executes many attempts in one round trip."""
         if not numbered.words or numbered.words[0].upper() not in _STATEMENTS:
@@ -69,7 +69,7 @@ class Statement:
         return self.naming(int(found[1]) if found else 0, str(error))
 
     def naming(self, number: int, message: str) -> str:
-        """The message, after the name of the parameter ``$number`` if there is one."""
+        """The message, prefixed with the name of the parameter ``$number`` if the statement has that parameter."""
         return f"{self._names[number - 1]!r}: {message}" if 0 < number <= len(self._names) else message
 
     @property
@@ -118,7 +118,10 @@ class Statement:
         return _bind(self._names, self._types, attempt)
 
     def binder(self) -> Callable[[Attempt], list[Any]]:
-        """:meth:`bind` for another thread. Until the server has told the types, it only looks for the fields."""
+        """A version of :meth:`bind` that can run on another thread.
+
+        Until the server has reported the parameter types, it only checks that the payload has the fields.
+        """
         if self.is_prepared:
             return partial(_bind, self._names, tuple(self._types))
         return lambda attempt: list(parameters_of(self._names, attempt, lambda _, value: value).values())

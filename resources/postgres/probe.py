@@ -29,7 +29,7 @@ _DIRECT = re.compile(rf"\$\d+{_CAST}|cast\s*\(\s*\$\d+\s+as\s+{_TYPE}\s*\)", re.
 _OTHER_CONVERSION = re.compile(
     r"(?<!')(?<!\(\))::(?!\s*(?:text|varchar)\b)|\b(?:cast|to_date|to_timestamp|to_number)\s*\(", re.IGNORECASE
 )
-"""Any conversion, except one to text, or that of a literal or of a function without arguments."""
+"""Matches any conversion, except a ``::`` cast to text, of a quoted literal, or of a call such as ``now()``."""
 
 _READ_TYPES = "SELECT ARRAY(SELECT format_type(each, -1) FROM unnest($1::oid[]) AS each)"
 _SCREEN = """DO $fencepost$ DECLARE
@@ -44,7 +44,8 @@ BEGIN
     END LOOP;
     PERFORM set_config('fencepost.probe', refused::text, true);
 END $fencepost$"""
-"""Tries every row. A DO block has neither parameters nor a result, so a setting of the transaction carries both."""
+"""Tries every row. A DO block has no parameters and no result, so both are passed in the setting
+``fencepost.probe``."""
 
 
 class Probe:

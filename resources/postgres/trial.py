@@ -23,7 +23,7 @@ from .errors import Cause, cause_of
 from .probe import Probe
 
 READ_ONLY = "SET TRANSACTION READ ONLY; SET LOCAL lock_timeout = 250"
-"""Begins a turn. Batches must not wait while a trial waits for a table."""
+"""Begins a turn. The short lock timeout keeps a locked table from holding up the batches that share the connection."""
 TURN_S = 0.05
 """After this time, a turn starts nothing more."""
 TRIAL_S = 8.0
@@ -33,7 +33,7 @@ Turn = Callable[[], AbstractAsyncContextManager[Session]]
 
 
 class _Undecided(Exception):
-    """The server has reported an error that no value is to blame for."""
+    """The server has reported an error that is not caused by a payload's values."""
 
 
 class Trial:
@@ -43,7 +43,7 @@ class Trial:
         self._turn = turn
         self._misfits: list[str] = []
         self._rows: dict[int, list[Any]] = {}
-        """The parameters of the attempts that only the server can still refuse, by position."""
+        """The parameters of the attempts that have passed the local checks, by position."""
         self._groups: list[list[int]] = []
         """The positions that the server has yet to accept. A group that it refuses is split."""
         self._is_screened = False
@@ -107,8 +107,8 @@ class Trial:
         elif self._is_screened:
             self._groups += [group[len(group) // 2 :], group[: len(group) // 2]]
         else:
-            # An error names no row, and a whole column is often wrong. If this fails, for example because the role
-            # may not use PL/pgSQL, splitting finds the same rows.
+            # The server's error does not name the row, and often many rows are wrong, so check them all in one DO
+            # block. If that fails, for example because the role may not use PL/pgSQL, splitting finds the same rows.
             self._is_screened = True
             await session.in_savepoint(probe.screen, self._rows, self._misfits)
             self._groups = [[at for at in group if not self._misfits[at]]]

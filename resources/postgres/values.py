@@ -34,7 +34,7 @@ _EMPTY, _LOWER_INCLUSIVE, _UPPER_INCLUSIVE, _NO_LOWER, _NO_UPPER = 1, 2, 4, 8, 1
 
 _INTEGER_TEXT = re.compile(r"\s*([+-]?)(\d+)\s*", re.ASCII)
 _INTEGER_DIGITS_MAX = 20
-"""So many digits fit no integer type, so the rest of a longer text need not be converted."""
+"""No integer type holds a number with this many digits, so any further digits need not be converted."""
 _BOOLEANS = {
     **dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True),
     **dict.fromkeys(("false", "f", "no", "n", "off", "0"), False),

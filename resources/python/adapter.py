@@ -131,8 +131,9 @@ class PythonResource(HandlerAdapter):
         leader = Leader(self._cluster_id, token, holder)
         earlier = await self._runner.earlier_outcome(leader, attempt, self._timeout_s(attempt))
         if earlier is None and self._runner.drop_late_result(leader, attempt):
-            # The command was redriven while its handler still ran, or the id belongs to a new command. Only the log can
-            # tell, and it ends a redriven command with the late success before another attempt can start.
+            # A handler has returned late under this id, but for another log position. Either the command was redriven
+            # while that handler ran, or a new command has the id. Wait and let the log decide: for a redriven command,
+            # it records the late success before another attempt can start.
             return waits("")
         return earlier or await super()._attempt(token, holder, attempt)
 

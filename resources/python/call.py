@@ -109,7 +109,7 @@ class Call:
         self.interruption = ""
         """Why the call was interrupted, if it was."""
         self.late_result: Future[Any] | None = None
-        """Exists once the call is interrupted. It gets the function's result, if that returns all the same."""
+        """Set when the call is interrupted. If the function still returns a result, this future gets it."""
 
     @property
     def is_answered(self) -> bool:
@@ -301,7 +301,7 @@ class Call:
             self.phase, self._thread = Phase.ENDED, None
         _tasks.discard(self._task)
         try:
-            # This comes before a waiting retry is let go, so the leader hears of the success first.
+            # Do this before ``_on_end`` lets a waiting retry start, so that the leader learns of the success first.
             if self.late_result is not None and end.error is None:
                 self.late_result.set_result(end.value)
             self._on_end(self, end)

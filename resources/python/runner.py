@@ -88,7 +88,8 @@ class HandlerRunner:
         self._threads: ThreadPoolExecutor | None = None
         self._mailbox: Mailbox | None = None
         self._late_results: OrderedDict[tuple[str, str], tuple[int, bytes]] = OrderedDict()
-        """What handlers returned after their timeout, for a retry: the log index and the result, by cluster and id."""
+        """The results of handlers that returned after their timeout, kept so that a retry can use them. Maps (cluster
+        id, operation id) to (log index, result)."""
 
     def load(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect.

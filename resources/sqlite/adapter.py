@@ -117,7 +117,8 @@ class SqliteResource(LedgerAdapter):
     async def open(self) -> None:
         """Open or create the file, execute the schema and check every statement.
 
-        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. :class:`EffectUnusable` comes last.
+        Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`. It raises :class:`EffectUnusable` only after
+        everything else has succeeded.
         """
         self._thread.start()
         await self._thread.call(self._open)
@@ -181,7 +182,7 @@ class SqliteResource(LedgerAdapter):
     def _open(self) -> None:
         connection = self._connection.open(create=self._connection.generation == 0)
         if self.unusable_effects:
-            # The repair may have replaced the file, which only a transaction notices.
+            # An operator may have repaired the effect by replacing the file. Only a transaction detects that.
             with self._connection.transaction(write=False) as reading:
                 self._stored_fence(reading)
         errors = []
@@ -269,7 +270,7 @@ class SqliteResource(LedgerAdapter):
         except BatchRefused:
             singly = OneByOne(attempts)
         finally:
-            self._note_unusable()  # A batch notices that a table has been altered or dropped.
+            self._note_unusable()  # The batch may have found that a table was altered or dropped.
         for attempt in singly:
             with singly.deciding():
                 singly.outcomes += self._settle(token, holder, [attempt])

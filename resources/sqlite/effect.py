@@ -77,7 +77,7 @@ class Statement:
 
     @property
     def converts_values(self) -> bool:
-        """Whether it writes rows, whose columns convert its values."""
+        """Whether the statement writes rows, so that SQLite converts its values to the columns' types."""
         return bool(self._showing_rows)
 
     def copy_on(self, connection: sqlite3.Connection, sql: str) -> Statement:
@@ -150,7 +150,10 @@ class Statement:
         return dict(zip(self._names, self.values_of(attempt).values(), strict=True))
 
     def values_of(self, attempt: Attempt) -> dict[str, Any]:
-        """The values of the fields that the last successful :meth:`check` has found. For any thread."""
+        """The attempt's values for the fields that the last successful :meth:`check` found.
+
+        Any thread may call this.
+        """
         return parameters_of(self._fields, attempt, fit)
 
     def bind_all(self, attempts: Sequence[Attempt]) -> list[tuple[Any, ...]]:

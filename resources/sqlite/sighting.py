@@ -23,7 +23,7 @@ _SHARED_RANGE = (0x40000002, 510)
 """The bytes that SQLite locks for a reader."""
 _UNKNOWN = "a process of another user or container that has the file open, and may be a node"
 _RELEASED = b"\xa8released\xc3"
-"""How an identity file says that its hold has ended."""
+"""The msgpack bytes of ``released: true``, which an identity file contains once its hold has ended."""
 _descriptors: dict[tuple[int, int], int] = {}
 """These are never closed, because closing one would release the locks of this process's own connections."""
 
@@ -56,7 +56,10 @@ def _holders(inode: int) -> list[int]:
 
 
 def _as_user(pid: int) -> str:
-    """Empty if the process runs no node, like a web server's worker or a shell, or only a drill or a held one."""
+    """Describe the process if it runs a node of a live cluster.
+
+    Returns "" if it runs no node, like a web server's worker or a shell, or only a node of a drill or a held cluster.
+    """
     try:
         for descriptor in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(FileNotFoundError):
@@ -75,7 +78,10 @@ def _is_living(identity: bytes) -> bool:
 
 
 def _has_ended(pid: int) -> bool:
-    """A process of another container has no positive id here."""
+    """Whether the process is known to have ended.
+
+    One in another container has no positive id, and cannot be checked.
+    """
     try:
         if pid > 0:
             os.kill(pid, 0)  # The signal 0 is not sent, and only asks whether the process exists.

@@ -42,7 +42,8 @@ def try_on_copy(statement: Statement, schema: Sequence[str], attempts: Sequence[
     """``schema`` is the result of ``READ_SCHEMA``. This blocks, and may run on any thread."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as copy:
         for sql in schema:
-            with suppress(sqlite3.Error):  # SQLite creates some tables itself, and may lack a module or a collation.
+            # This fails for SQLite's internal tables, and for those that need a missing module or collation.
+            with suppress(sqlite3.Error):
                 copy.execute(sql)
         copy.execute("PRAGMA ignore_check_constraints = ON")
         try:
@@ -57,7 +58,7 @@ class _Copy:
         self._whole = self._writing = statement.copy_on(connection, statement.source)
         self._unchecked = _NEEDS_ROWS if _UPSERT_OF_PARAMETER.search(statement.source) else ""
         if unconditional := _without_condition(statement.source):
-            # An UPDATE converts its values only if it finds a row.
+            # An UPDATE converts its values only if it finds a row. So drop its WHERE, and give the copy one row.
             self._writing = statement.copy_on(connection, unconditional)
             self._add_row(self._writing.target)
 

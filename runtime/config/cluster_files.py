@@ -185,7 +185,7 @@ def node_tables(
         waits += f"initial_level = {initial_level}\n"
     keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
     keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}
-    # Debian and Ubuntu map a machine's own name to loopback. Only the nodes of a single machine can live with that.
+    # Debian and Ubuntu map a machine's own name to loopback, where nodes on other machines could not reach this one.
     if is_machine_name(peer) and {host_of(at) for each, at in addresses.items() if each != node} != {host_of(peer)}:
         keys["listen_beyond_loopback"] = True
     own = "".join(f"{key} = {_toml(value)}\n" for key, value in {**keys, **(settings or {})}.items())

@@ -65,7 +65,7 @@ class Extensions:
     machine: Machine | StagingMachine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
     records: Answer | None = None
-    """Answers the requests of clients, if that machine is a ``Log``."""
+    """Answers clients' requests for records, if the application's state machine is a ``Log``."""
     program_waits: Callable[[], bool] = bool
     """Whether the program waits for a command that this machine has enqueued."""
     resources: Mapping[str, Definition] = field(default_factory=dict)

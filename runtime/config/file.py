@@ -163,9 +163,9 @@ def _read(
 
 
 def _with_moved_definitions(node: NodeSection, source: Path) -> NodeSection:
-    """Look beside the node's file for definitions that are not where it says.
+    """If ``node.definitions`` does not exist, look for a file of that name beside the node's configuration file.
 
-    ``cluster init`` writes a path such as ``../resources.toml``, and both files are then installed in one folder.
+    ``cluster init`` writes a path such as ``../resources.toml``, but both files may later be installed in one folder.
     """
     if node.definitions is None or os.path.lexists(node.definitions) or node.definitions.name == source.name:
         return node

@@ -24,7 +24,7 @@ from ...transport.address import (
 from .settings import NodeConfiguration
 
 LOOKUP_S = 3.0
-"""How long a start waits for the names of the peers. It asks for them only if it would listen on loopback."""
+"""How long a starting node waits to resolve its peers' names. It does that only if it would listen on loopback."""
 _WILDCARDS = ("0.0.0.0", "::")
 
 
@@ -44,32 +44,37 @@ class Listening:
         self._sources: dict[str, None] = {}
         """This machine's addresses on the routes to the peers."""
         self._on_loopback: dict[str, str] = {}
-        """The loopback host of each port that has no other, by the key of its setting."""
+        """For each port that listens only on loopback, its host. The keys are ``peer``, ``client`` and ``http``."""
 
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
         found = await self._resolver.resolve(host, port)
         if not (self._node.listen_beyond_loopback and (host, port) in self._own and _only_loopback(dict(found))):
             return found
         await self._locate_peers()
-        if self._peers() and not self._elsewhere():  # The nodes of one machine may have a loopback address each.
+        if self._peers() and not self._elsewhere():  # All peers are on this machine, so loopback is enough.
             return found
         if self._requires_tls:
             return [(each, port) for each in _WILDCARDS]
-        # Whoever reaches a plain port controls the cluster, so it stays closed to the machine's other networks.
+        # Without TLS, anybody who reaches the port controls the cluster. So listen only on the addresses that lead to
+        # the peers, and not on the machine's other networks.
         return [*found, *((each, port) for each in self._sources)]
 
     async def judge(self, bound: Mapping[str, Sequence[str]]) -> None:
-        """Take note of the numeric hosts on which each port listens. ``bound`` has them by the key of its setting."""
+        """Note which ports listen only on loopback.
+
+        ``bound`` maps ``peer``, ``client`` and ``http`` to IP addresses.
+        """
         self._on_loopback = {key: hosts[0] for key, hosts in bound.items() if _only_loopback(hosts)}
         for key in list(self._on_loopback):
-            # Loopback by number is meant, unless it keeps the other nodes out. `advertise` may name a proxy for them.
+            # An explicit loopback address, such as 127.0.0.1, is taken as intended. The exception is the peer port,
+            # which the other nodes must reach, unless `node.advertise` is set and so may name a proxy.
             if not is_machine_name(getattr(self._node, key)) and (key != "peer" or self._node.advertise):
                 del self._on_loopback[key]
         if self._on_loopback:
             await self._locate_peers()
 
     async def rehearse(self) -> None:
-        """Judge the hosts on which a start would listen. This machine need not know the node's name."""
+        """Call :meth:`judge` with the addresses that a start would bind. Names that do not resolve here are skipped."""
         bound = {}
         for key in ("peer", "client", "http"):
             with suppress(OSError):
@@ -100,7 +105,10 @@ class Listening:
         )
 
     def _elsewhere(self) -> list[str]:
-        """The peers on other machines. One that could not be located counts, if this node goes by a machine's name."""
+        """The peers on other machines.
+
+        A peer that could not be located counts as remote, unless it has a host name and this node's ``peer`` has none.
+        """
         own = self._node.peer
         return sorted(
             peer

@@ -42,7 +42,7 @@ START_CHECK_S = 10.0
 DRAIN_WAIT_S = 5.0
 """How long a reload waits for changed resources to drain before it replies."""
 EXAMINE_WAIT_S = 5.0
-"""How long a leader then waits for its resources to say which effects are unusable."""
+"""After the drain, how long a leader waits for its resources to report which effects are unusable."""
 
 
 @dataclass
@@ -97,7 +97,7 @@ class Reloader:
         return ConfigurationStatus(problems, self._needs_restart, self._error)
 
     def readiness(self) -> dict[str, Check]:
-        """Report the node as not ready if its process cannot use all of a required resource, even while it follows.
+        """Report the node as not ready if it cannot use every effect of a required resource, even as a follower.
 
         The node goes on with the other effects, but a rolling release stops before it reaches the next node.
         """

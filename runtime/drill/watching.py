@@ -14,9 +14,9 @@ WATCH_S = 3.0
 """How long a database is watched. PostgreSQL updates its statistics every second, and an election may intervene."""
 PAUSE_S = 0.25
 APART_S = 0.75
-"""Two rises of the count of reads that are closer together may come from the same moment."""
+"""If the count of reads rises twice within this time, both rises may come from reads at the same moment."""
 POLL_MAX_S = 20.0
-"""A longer ``poll`` does not make the watch longer."""
+"""The watch is extended by the source's ``poll`` interval, but by no more than this."""
 
 
 def longest_watch_s(poll_s: float) -> float:

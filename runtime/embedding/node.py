@@ -312,7 +312,8 @@ class Node(Generic[C, R]):
         """Commit and apply a proposal. Works on any node. ``timeout_s``, or ``timeout``, defaults to 30 seconds.
 
         With an ``id`` the proposal is applied once, across nodes, failovers and restarts, and repeats return the first
-        result until the id expires (:class:`Retention`). Without one, a lost response leaves the outcome unknown.
+        result until the id expires (:class:`ProposalRetention`). Without one, a lost response leaves the outcome
+        unknown.
 
         Raises :class:`CommandInvalid`, :class:`OperationIdReused` or :class:`OperationIdExpired` (refused);
         :class:`NoLeader`, :class:`Busy` or :class:`LeadershipLost` (not applied, safe to retry);

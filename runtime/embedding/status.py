@@ -70,7 +70,8 @@ class StatusBoard(LoopObserver):
         """The published status, corrected by the time since then and by the values that any thread can read."""
         (status, published_at), loop = self._published, self._loop
         elapsed_ns = loop.now() - published_at
-        # A thread must see the index of its own proposal. In this order, the applied index is not the higher one.
+        # These are read afresh, so that a thread sees the index of its own proposal. The applied index is read first,
+        # so that it cannot exceed the commit index.
         applied_index, commit_index = loop.applier.last_applied, loop.raft.commit_index
         is_serving = elapsed_ns < BLOCKED_AFTER_NS and (status.role != "leader" or loop.holds_lease())
         status = replace(

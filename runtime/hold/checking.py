@@ -1,7 +1,7 @@
 """Finds out whether a held cluster may take over a source. Runs on the relays' thread, and writes nothing.
 
 Unlike a drill, a held cluster is meant for the database that its backup knows. That database has other users, and the
-sessions of the old cluster may linger there. So only work on this very source counts.
+sessions of the old cluster may linger there. So the check looks only for a cluster that is using this source.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ async def check_source(name: str, source: Source, messages: Messages) -> Checked
         with as_source(name):
             async with bounded(longest_watch_s(table.poll_s), f"source {name!r}"):
                 seen = await _watch(name, table)
-                state = await table.look()  # This comes last, because it counts as a read.
-    except Exception as error:  # Whatever the cause, the operator needs the way out.
+                state = await table.look()  # This comes last, or the watch would count it as another cluster's read.
+    except Exception as error:  # After any failure, the operator is told how to release without this check.
         remedy = getattr(error, "next_step", "") or "check its settings"
         return _unchecked(check, text_of(error), remedy)._replace(is_readable=False)
     finally:
@@ -56,8 +56,9 @@ async def check_source(name: str, source: Source, messages: Messages) -> Checked
 
 
 async def _watch(name: str, table: Table) -> Sighting:
-    """The result has a ``user`` only if that is at work, or may be."""
-    seen = await table.sight(watch=False)  # This also keeps a drill from taking this connection for a living cluster's.
+    """Watch the source for ``seconds``. The result has a ``user`` only if another cluster is, or may be, using it."""
+    # This call also keeps a drill from mistaking this connection for that of a live cluster.
+    seen = await table.sight(watch=False)
 
     async def sight() -> Sighting:
         reads = await table.reads()

@@ -91,7 +91,7 @@ class Preview:
             await asyncio.sleep(0)
 
     async def _add_rows(self, rows: Sequence[_Candidate]) -> None:
-        """A row whose id the log knows is a repeat, or will be refused."""
+        """Add the rows as candidates. A row whose id is already in the log is skipped, since it would not run."""
         machine = self._records.machine
         for number, each in enumerate(rows):
             if not number % BATCH_ROWS or machine.archive.may_hold(each.command.id):
@@ -101,7 +101,10 @@ class Preview:
 
 
 def _has_ended(candidate: _Candidate, ending: Ending | None) -> bool:
-    """A state machine has gone back with the log, so it gets its deliveries again."""
+    """Whether a source's kept ending shows that the command will not run.
+
+    A command for the state machine always runs again, because the machine was restored together with the log.
+    """
     if ending is None or not ending.is_of(candidate.digest) or candidate.command.resource == MACHINE:
         return False
     return ending.cancel or ending.state in TERMINAL

@@ -1,4 +1,4 @@
-"""Reads what a source will give to a held cluster once that is released. It neither claims nor writes."""
+"""Reads the rows that a held cluster will take from a source after its release. It neither claims nor writes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class SourceReader:
         self._keeps = keeps
         self._state = SourceState()
         self.cancelled: set[str] = set()
-        """The ids of the cancellations. It is complete once :meth:`rows` has ended."""
+        """The operation ids that the source has cancelled. The set is complete once :meth:`rows` has ended."""
 
     async def begin(self) -> None:
         self._state = await self._table.look()
@@ -42,7 +42,7 @@ class SourceReader:
     async def rows(self, only: str = "") -> AsyncGenerator[Coming, None]:
         """The kept rows, and then those that wait in the table. With ``only``, just the rows with that id."""
         last, after, offered = None, FIRST_ID, set(self._state.offered)
-        kept_cancels = set[str]()  # Such a cancellation does not affect a row that comes after it.
+        kept_cancels = set[str]()  # A kept cancellation does not affect a later row with the same id.
         while self._keeps and (page := await self._table.kept(self._since, (), last)):
             last = page[-1]
             for row, _, error in page:

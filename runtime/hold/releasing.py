@@ -36,7 +36,7 @@ class ReleaseCalls:
         if not tenure.hold and (request.dry_run or not request.unchecked):
             reply(Released(was_held=False), None)
             return
-        if self._checking:  # Each check would take the reads of the other for those of a living cluster.
+        if self._checking:  # Two concurrent checks would each mistake the other's reads for those of a live cluster.
             raise Busy("the leader is still checking the sources for another call", next_step="retry")
         call = PendingCall(records.loop, reply, request.limit_s, partial(_unfinished, request))
         if not tenure.hold:
@@ -105,7 +105,10 @@ class ReleaseCalls:
 
 
 def _overrule(found: Sequence[Checked], unchecked: Collection[str]) -> None:
-    """Clear the obstacles that the operator has overruled, and tell how to overrule the others of that kind."""
+    """Handle the sources that could not be checked.
+
+    Those in ``unchecked`` no longer prevent the release. For the others, the remedy shows how to release anyway.
+    """
     unknown_ones = [each.check for each in found if each.is_unknown]
     command = release_without(sorted({*unchecked, *(each.name for each in unknown_ones)}))
     way_out = f"make sure that no other cluster uses it, and run:  {command}"

@@ -28,12 +28,12 @@ from ..sources.lookup import TIMEOUT_S, RowCalls
 from .reading import Coming, SourceReader
 
 _Found = tuple[dict[str, Coming], dict[str, str]]
-"""By source: the first row with the id, and the error of a search that has failed."""
+"""Two mappings by source: the first row with the operation id, and the error if the search has failed."""
 
 
 @dataclass
 class HeldRows:
-    """Has the two methods of ``ordinary``, and leaves them to it unless the cluster is held."""
+    """Finds and cancels rows while the cluster is held. At other times, it passes both calls to ``ordinary``."""
 
     sources: Callable[[], SourceCoordinator]
     ordinary: RowCalls
@@ -87,8 +87,8 @@ class HeldRows:
         tenure.check_may_end(coming.command.resource)
         records.levels.require("cancelling a row during a hold", RECEIPTS_LEVEL)
         command = Command(*coming.command[:5], _not_before_ns(coming, records.effects.now_ns()))
-        # The receipt shows the relay that the row is this command's own, and does not follow its cancellation. It names
-        # no table and no stamp, because the row has not been taken, and so cannot be lost.
+        # The receipt tells the relay that the command came from this row, so the row is not refused as written after
+        # the cancellation. The receipt names no table or stamp, because a row that was never taken cannot be lost.
         receipt = receipt_encoder(0, 0)(coming.row.id, coming.row.created_s)
         bytes_max = records.loop.raft.options.entry_bytes_max
         entry = with_receipt(encode(with_metadata(command, coming.command.metadata or None)), receipt, bytes_max)
@@ -100,10 +100,11 @@ class HeldRows:
 
 
 def _not_before_ns(coming: Coming, now_ns: int) -> int:
-    """A new row is scheduled for never, so that it cannot overtake its lane if the cancellation is interrupted.
+    """The ``not_before_ns`` with which the row's command is entered in the log before it is cancelled.
 
-    One that the earlier incarnation has taken gets a time as a kept row does. If that has passed, its cancellation
-    takes into account that it may have been executed.
+    A new row gets a time that never comes, so that it cannot run out of lane order if the cancellation is interrupted.
+    A row that the earlier incarnation has taken gets the same time as a kept row would. If that time has passed, the
+    cancellation treats the command as possibly executed.
     """
     if not coming.was_taken:
         return ONLY_TO_CANCEL_NS

@@ -1,8 +1,8 @@
 """Knows whether the cluster is held, and says so to the dispatcher and the health check.
 
-A hold begins with the origin of the log. It ends with a record in the log, which counts only in its incarnation. Each
-node copies that end to its identity, so that it is known before the log is applied, and older releases accept the
-directory again.
+The log's origin says that the cluster began with a hold. The release is a record in the log, and is valid only for the
+incarnation that wrote it. Each node also notes the release in its ``identity`` file. A restarted node then knows of it
+before it has applied the log, and older versions of fencepost accept the directory again.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ..sources.agreement.events import RELEASE_KEY
 _LOG = get_logger("fencepost")
 _EXPLAINED = f"{HELD} after a restore or recovery, and executes nothing"
 _CAUSES_OF_ITS_OWN = ("disagreement", "undefined")
-"""The findings that fail a check, and do not merely follow from the hold."""
+"""The causes of failing findings that are still reported during a hold, because the hold does not explain them."""
 
 
 class Hold(Permits, LoopObserver):
@@ -64,7 +64,7 @@ class Hold(Permits, LoopObserver):
             _LOG.info("cluster_released")
 
     def amend(self, found: list[Finding]) -> list[Finding]:
-        """Report the hold once with its remedy, in place of everything that it stops."""
+        """During a hold, add one finding with the remedy, and replace the findings that the hold itself causes."""
         if not self.hold:
             return self._drill.amend(found)
         remedy = how_to_release(self._cluster.level)

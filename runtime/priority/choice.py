@@ -1,4 +1,4 @@
-"""Whom a leader prefers as its successor. These are pure functions of what the leader knows."""
+"""Chooses the voter that a leader prefers as its successor. These are pure functions of what the leader knows."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from ...base.units import SECOND
 from ...outbox.health.facts import NodeFacts
 
 FIT_FOR_NS = 10 * SECOND
-"""How long a voter must have been fit before it is given leadership. Each setback doubles that."""
+"""How long a voter must have been fit before it is given leadership. Each of its ``setbacks`` doubles this."""
 FIT_FOR_MAX_NS = 3600 * SECOND
 PROVEN_NS = 3600 * SECOND
-"""A voter that has led for this long has no setbacks left."""
+"""After a voter has led for this long, its count of setbacks is reset to 0."""
 
 
 class Candidate(NamedTuple):
@@ -64,7 +64,10 @@ def favourite(own_priority: int, candidates: Mapping[str, Candidate]) -> str:
 
 
 def successor(candidates: Mapping[str, Candidate]) -> str:
-    """The voter that a leader prefers if it hands over anyway; empty for none. Only one with setbacks has to wait."""
+    """The best target for a transfer that happens anyway, for example at a stop; empty if there is none.
+
+    Here a fit voter qualifies at once, unless it has had setbacks.
+    """
     return _highest(
         {node: each for node, each in candidates.items() if each.has_waited or not (each.obstacle or each.setbacks)}
     )

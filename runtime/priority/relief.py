@@ -1,4 +1,4 @@
-"""Hands leadership on if commands wait for an effect that only this node cannot use, for example for lack of a library.
+"""Transfers leadership if commands wait for an effect that is unusable only on this node, as when it lacks a library.
 
 A fault that every node has, such as wrong SQL, moves nothing. The leader acts only if its own configuration has a
 problem, and chooses a voter whose configuration has none, so leadership does not come back for the same reason.
@@ -32,7 +32,7 @@ class Relief(LoopObserver):
         self._loop, self._effects, self._transfers, self._reports = loop, effects, transfers, reports
         self._look_at = 0
         self._due_at: dict[str, int] = {}
-        """For each required resource at which a command waits for its effect, when its activation timeout ends."""
+        """For each required resource with a command that waits for an unusable effect: when to transfer leadership."""
 
     def before_turn_ends(self, now: int) -> None:
         if now < self._look_at:

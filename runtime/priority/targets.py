@@ -22,8 +22,10 @@ PROBE_NS = 5 * SECOND
 
 
 class Targets:
-    """Only a leader uses its targets. Without these probes, a node that is cut off from one would learn of that only
-    after it had taken over, while the commands wait.
+    """Probes a follower's resources and sources.
+
+    Otherwise only a leader connects to them. A node that cannot reach one would notice that only after it had taken
+    over, and the commands would wait.
     """
 
     def __init__(self, loop: RaftLoop, effects: EffectsCoordinator, sources: SourceCoordinator) -> None:
@@ -52,7 +54,8 @@ class Targets:
     def _probe(self, now: int) -> None:
         effects, sources = self._effects, self._sources
         if effects.permits.hold:
-            return  # No leader would use the targets, and the check before the release would notice these reads.
+            # A held cluster uses no targets, and ``cluster release`` would mistake the probes for a live cluster.
+            return
         # A resource may be usable only after its `before_activation` hook, which must not run on a follower.
         probes = {
             f"resource {name}": partial(effects.runtime.run, partial(self._ask_resource, name, each.resource))

@@ -29,7 +29,7 @@ from .targets import Targets
 _LOG = get_logger("fencepost")
 
 REQUESTED_NS = 300 * SECOND
-"""How long priorities leave a leader alone that an operator's request has brought in."""
+"""After an operator has moved leadership, priorities do not move it again for this long."""
 
 
 class PriorityWatch(LoopObserver):
@@ -64,7 +64,8 @@ class PriorityWatch(LoopObserver):
         self._leader, self._leader_since = "", 0
         self._fit_since: dict[str, int] = {}
         self._awaited_index = self._committed = 0
-        """The commit index at the last look but one, which a voter that has caught up holds, and at the last look."""
+        """The commit index at the previous check and at the latest check. A voter has caught up if it has the
+        former."""
         self._requested_term = self._requested_until = 0
         self._handing_over = False
 
@@ -72,7 +73,7 @@ class PriorityWatch(LoopObserver):
         """Complete this node's report."""
         if priority := self._priority():
             facts.priority, facts.unfit = priority, self._unfit
-            # A peer's reports show that its own connection to this node works, on which it would answer.
+            # ``is_connected`` covers the connection to a peer, and the peer's report proves the other direction.
             facts.reaches = sorted(filter(self._network.is_connected, self._reports()))
         if any(self._priorities.values()) and self._transfers.requested_term == self._loop.raft.current_term:
             facts.requested_term = self._transfers.requested_term
@@ -109,7 +110,7 @@ class PriorityWatch(LoopObserver):
 
     def _own_obstacle(self, now: int) -> str:
         raft, priority = self._loop.raft, self._priority()
-        # A probe costs the target a connection, so only a node that is in line makes any.
+        # Each probe opens a connection to the target, so only a voter with a higher priority than the leader's probes.
         if raft.configuration.is_voter(raft.node_id) and priority > self._priorities.get(raft.leader, priority):
             unreached = self._targets.obstacle(now)
         else:
@@ -124,7 +125,7 @@ class PriorityWatch(LoopObserver):
         if term != self._requested_term and (asked or self._transfers.requested_term == term):
             self._requested_term, self._requested_until = term, now + REQUESTED_NS
             for node in asked:
-                del self._setbacks[node]  # It is not that node's fault that it has stopped leading.
+                del self._setbacks[node]  # That node stopped leading at an operator's request, which is no setback.
 
     # -- on the leader ------------------------------------------------------------------------------
 
@@ -151,7 +152,7 @@ class PriorityWatch(LoopObserver):
         return found
 
     def _why_stay(self) -> str:
-        """Why this leader hands over to nobody for now."""
+        """Why this leader does not hand over to any voter at the moment; empty if it may."""
         raft, left_ns = self._loop.raft, self._requested_until - self._loop.now()
         if self._requested_term == raft.current_term and left_ns > 0:
             return f"an operator has moved leadership, which holds for another {_seconds(left_ns)}"
@@ -188,7 +189,8 @@ class PriorityWatch(LoopObserver):
     def successor(self) -> str:
         """The voter to try first if this leader hands over to no particular one; empty if priorities do not say."""
         raft = self._loop.raft
-        # A voter that has only just stopped answering would cost the whole time of a transfer.
+        # Skip voters that have missed the latest heartbeats. A transfer to one of them would wait for its whole
+        # timeout.
         newest = max((each.contact_at for each in raft.progress.values()), default=0)
         lately = newest - 2 * raft.options.heartbeat_interval
         return successor({n: each for n, each in self._candidates().items() if raft.progress[n].contact_at >= lately})

@@ -35,7 +35,7 @@ class AddressWatch:
     def __init__(
         self, name: str, table: Table, survey_table: Table, now_ns: Callable[[], int], moved: Callable[[], None]
     ) -> None:
-        """``moved`` is called if another server answers than the one on which ``table`` was claimed."""
+        """``moved`` is called if the address no longer leads to the server on which ``table`` was claimed."""
         self._name = name
         self._table, self._survey_table = table, survey_table
         self._now_ns = now_ns
@@ -48,7 +48,7 @@ class AddressWatch:
         self._woken.set()
 
     async def watch(self, probe: Table) -> None:
-        """Wait until it is time, and ask once. ``probe`` is connected only for that question."""
+        """Wait until the next check is due, and then ask which server answers, on a new connection of ``probe``."""
         await asyncio.sleep(REST_S)
         with suppress(TimeoutError):
             async with asyncio.timeout(ASK_S - REST_S):
@@ -71,5 +71,5 @@ class AddressWatch:
                 _LOG.warning("source_server_changed", source=self._name, server=server, before=self._table.server)
             self._moved()
             self._table.follow(server)
-        # The relay may have reached the new server by itself, while the survey still counts the rows of the old one.
+        # Do this in any case: the relay may have reconnected by itself, while the survey still uses the old server.
         self._survey_table.follow(server)

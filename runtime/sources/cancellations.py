@@ -83,7 +83,7 @@ class Cancellations:
         self.notes: dict[str, str] = {}
         """The cancellations that were read and are still in the table: a note for the history, by operation id."""
         self._row_ids: dict[str, int] = {}
-        """The highest row id of those cancellations, by operation id."""
+        """For each operation id in ``notes``, the highest row id among its cancellations."""
         # An operator may have cancelled a command just before the failover, and its row may not be deleted yet.
         recent = islice(reversed(machine.ended), SWEPT_AT_ONCE)
         self.unswept = dict.fromkeys(each.operation_id for each in recent if each.cancel_ns)
@@ -128,7 +128,7 @@ class Cancellations:
         self._row_ids.pop(name, None)
 
     def withdraws(self, row: Row) -> bool:
-        """Whether a delivered cancellation is this row, or stands after it. The relay's thread may call this."""
+        """Whether this row is a delivered cancellation, or comes before one for its id. Safe on the relay's thread."""
         return row.operation_id in self._row_ids and row.id <= self._row_ids[row.operation_id]
 
     def why_refused(self, row: Row) -> tuple[str, str] | None:
@@ -145,7 +145,8 @@ class Cancellations:
             if self._service.is_archived(row.operation_id):
                 await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
             if self._is_late(row):
-                # A read deals with the ids of lost rows, which it may have to rename.
+                # Store no error yet if the id is that of a lost row or a lost effect. The relay's next read handles
+                # such a row, and may have to rename it.
                 late[row] = "" if row.was_late or self._no_repeat(row) else stored_error(*self.late.error(row))
         return late
 

@@ -79,7 +79,7 @@ class SourceCoordinator(LoopObserver):
         self._cancellations: dict[str, Cancellations] = {}
         """By source, for the current term. They outlast a relay that a reload restarts."""
         self._dated: dict[str, Written] = {}
-        """What the sources' :class:`LateRows` share."""
+        """When and in which source each operation id was cancelled. The :class:`LateRows` of all sources share it."""
         self._runtime: LoopRuntime | None = None
         self._tenure: Leadership | None = None
         self._restoration: Restoration | None = None
@@ -116,7 +116,8 @@ class SourceCoordinator(LoopObserver):
     def before_turn_ends(self, now: int) -> None:
         if not self.sources:
             return
-        _ = self.runtime  # Its loop needs file descriptors, which the process may lack when the node is elected.
+        # Start the relays' loop now. It needs file descriptors, and the process may have none left when it is elected.
+        _ = self.runtime
         tenure, reloads = self._effects.acting, self._effects.reloads
         if tenure is not self._tenure or not self._gate.unread:
             self._restoration = None
@@ -260,7 +261,7 @@ class SourceCoordinator(LoopObserver):
         self.runtime.run(relay.run, _ended)
 
     def _awaits_other_sources(self, own: Cancellations, rows: Iterable[Row]) -> bool:
-        """Whether a row looks like a repeat, but a source that was read earlier may have cancelled its id since.
+        """Whether a row that looks like a repeat must wait, because another source may hold an unread cancellation.
 
         The source with the oldest read waits for nobody, so two sources never wait for each other.
         """

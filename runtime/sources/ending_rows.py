@@ -69,7 +69,10 @@ def unfinished_follow_up(ending: Ending) -> Ending:
 
 
 def superseded_follow_up(ending: Ending, command: CommandRecord | None) -> Ending | None:
-    """The cancellation of a follow-up that reports another state than ``ending``, if that is its command's last."""
+    """The cancelled state for a follow-up that reports an outdated ending of ``command``.
+
+    Returns None unless ``ending`` is the command's last ending.
+    """
     if ending.state in TERMINAL and (command is None or command.state is ending.state):
         return replace(unfinished_follow_up(ending), state=CommandState.CANCELLED, error=SUPERSEDED, follow_up="")
     return None

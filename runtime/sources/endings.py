@@ -58,7 +58,7 @@ class EndingKeeper:
         self._scan: Iterator[list[Ending]] | None = None
         """Yields the endings that fill a gap."""
         self._collected_ns = 0
-        """The endings before this time are stored, or are with the current write."""
+        """The endings before this time are stored, or are part of the write in progress."""
         self.wait = WaitForEndings(self._node_loop)
 
     @property
@@ -121,7 +121,8 @@ class EndingKeeper:
             case codec.Cancel(operation_id=name) | codec.Discard(operation_id=name):
                 names = [name]
             case codec.Many(ids=ids):
-                # Most are in the result, and looking them up again would read the archive.
+                # Skip the commands that are in the entry's result, because looking them up again would read the
+                # archive.
                 known = {each.operation_id for each in changed}
                 names = [name for name in ids if name not in known]
             case codec.Abandon(ids=names) | codec.Losses(lost=Lost.EFFECT, ids=names):

@@ -26,7 +26,7 @@ _LOG = get_logger("fencepost.sources")
 
 
 def endings_after(since: int) -> int:
-    """The serial after which the endings follow that were stored since the stamp ``since`` was issued."""
+    """The serial after which to read, in order to get all endings that were stored since the stamp ``since``."""
     # While serials are ahead of cluster time, an ending's serial follows the stored stamp, which may be older.
     return max(since - SECOND // 1000, 0)
 

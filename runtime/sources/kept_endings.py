@@ -1,7 +1,8 @@
 """Decides which of the endings that the sources have kept belongs to a command of a restored log.
 
-Each ending names its follow-up, so that the follow-up which the restored ending creates gets its own ending back too.
-Nothing here depends on who has restored what so far, so the next leader finds the same answers.
+Restoring an ending creates its follow-up again. Each kept ending therefore names its follow-up, so that the follow-up's
+own ending can be restored too. The answers do not depend on how far the restore has got, so the next leader finds the
+same ones.
 """
 
 from __future__ import annotations
@@ -108,8 +109,8 @@ class KeptEndings:
     def of_follow_up(self, command: CommandRecord) -> Ending | None:
         """For a follow-up that a restore has created, the latest state that it had in the earlier incarnation.
 
-        A restore also leads commands through states that they never had, such as in doubt on the way to a success. The
-        follow-ups of those states get a cancellation.
+        A restore can move a command through a state that it never really had, such as in doubt before its success is
+        restored. The follow-up for such a state is cancelled.
         """
         if command.resource == MACHINE or not (report := report_in(command)):
             return None

@@ -1,7 +1,7 @@
 """Tells the rows that were written after their id's cancellation from those that a cancellation has withdrawn.
 
-Such a *late* row asks for new work under an id that will never run again. It has the content of a repeat, and deleting
-it would lose that work. So a row with the id of a cancelled command is late, except in these cases:
+Such a *late* row asks for new work under an id that will never run again. It looks like a repeat, but deleting it as
+one would silently lose that work. So a row with the id of a cancelled command is late, except in these cases:
 
 - It is the command's own row, which has outlasted a failover, or which a redone handler has written again.
 - Its table has a cancellation with a higher row id. This needs no clock, and also orders the rows of one transaction.
@@ -32,7 +32,7 @@ from .table import Row
 DATED_MAX = 10_000
 """For how many cancellations a leader remembers when they were written."""
 _REQUEST = "asked to be cancelled"
-"""How the history note of a cancellation begins that could not end its command at once."""
+"""The start of the history note for a cancellation that could not end its command at once."""
 _REMEDY = "give the row a new operation_id and set its error to NULL, or delete it"
 
 
@@ -66,7 +66,9 @@ class LateRows:
         if cancellation_id is not None and row.id <= cancellation_id:
             return False
         if row.was_late:
-            return True  # The cancellation that showed it may have left the table, and the log's time is later.
+            # Keep the earlier decision. The cancellation's row may have been deleted since, and the log records a later
+            # time for the cancellation.
+            return True
         command = self._state.commands.get(row.operation_id)
         if cancellation_id is not None:
             return command is None or not self._is_own(row, command)
@@ -97,7 +99,7 @@ class LateRows:
         return row.id in self.offered and self._is_restored(command)
 
     def _written_ns(self, row: Row) -> int:
-        """SQLite cuts off the fractions of a millisecond. Adding half of one keeps its error small either way."""
+        """When the row was written, in cluster time. SQLite rounds down to milliseconds, so half of one is added."""
         return round(row.created_s * SECOND) + MILLISECOND // 2 + self.clock_lag_ns
 
     def _uncancelled_until_ns(self, command: CommandRecord) -> int:
@@ -110,12 +112,15 @@ class LateRows:
         times = [each.time_ns for each in history if each.time_ns == command.cancel_ns or _REQUEST in each.note]
         if times and not is_restored and not any(THROUGH_SOURCE in each.note for each in history):
             return times[0]
-        # In this source, a row that the cancellation has not withdrawn was committed after it, however old it is.
+        # The cancellation's own time is used only if it comes from another source. In the same source, any row that the
+        # cancellation did not withdraw was committed after it, even if the row's timestamp is older.
         if (written := self._dated.get(name)) and written.source != self._source:
             return written.time_ns
         if name in self._state.losses.by_id[Lost.CANCELLATION]:
-            return command.cancel_ns  # The database has lost whatever was written after the cancellation too.
-        # Without a receipt, only its age shows a command's own row. A restore submits kept rows long after their time.
+            # The database has lost the cancellation, and so also every row that was written after it.
+            return command.cancel_ns
+        # If the command has no receipt, a row that is older than the command is taken for its own row. That does not
+        # work for a command from a kept row, which a restore submits long after the row was written.
         start = incarnation_start(self._state, *self._token, self._state.cluster_time_ns)
         may_be_kept = is_restored and command.not_before_ns and command.term >= start.term
         return 0 if is_of_row(command.receipt) or may_be_kept else command.submitted_ns

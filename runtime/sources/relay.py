@@ -191,7 +191,7 @@ class Relay:
                 await self._table.wait(empty_reads)
 
     async def _compare_clocks(self) -> None:
-        """Only a difference that the time of the query cannot explain counts."""
+        """Measure how far the database's clock is behind cluster time, ignoring what the query's duration explains."""
         before_ns, database_ns = self._submitter.now_ns(), await self._table.now_ns()
         lag_ns = min(max(0, before_ns - database_ns), self._submitter.now_ns() - database_ns)
         self._cancellations.late.clock_lag_ns = lag_ns
@@ -346,7 +346,7 @@ class Relay:
         asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
 
     async def _refuse(self, refused: list[tuple[Row, str]]) -> set[str]:
-        """Returns the operation ids of the rows that are locked or have changed, and so have not got their errors."""
+        """Write each error to its row. Returns the operation ids of the rows that were locked or had changed."""
         settled = await self.exchange.settle(self._table, [], refused, None)
         self._report([(row, error) for row, error in refused if row.id in settled])
         return {row.operation_id for row, _ in refused if row.id not in settled}
@@ -409,7 +409,7 @@ class Relay:
             valid = [(row, each.command) for row, each in decoded if isinstance(each, Submission)]
             if not valid or not await self._on_node(self._submitter.would_accept, valid[0][1]):
                 return
-            # A cancellation withdraws only the rows up to its own.
+            # Mark the last of the rows, because a cancellation withdraws only itself and the rows before it.
             if not await table.settle([], [(valid[-1][0], marked(note))]):
                 raise Busy(f"the row of {operation_id!r} is locked or has just changed", next_step="retry")
         finally:

@@ -1,4 +1,4 @@
-"""What backups and clusters below feature level 8 still need, because a restore renames their follow-ups.
+"""Keeps a restore from repeating follow-ups in backups and clusters below feature level 8, where it changes their ids.
 
 A follow-up with a positional id (see ``outbox/state/follow_up_ids.py``) gets a new one when its command ends again, so
 its resource cannot recognise the repeat. With ``keep_rows``, four measures make up for that:
@@ -46,10 +46,11 @@ PAGE = 256
 
 
 def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
-    """Whether a restore may give this log's new follow-ups other ids. ``level_index`` is the entry of its level.
+    """Whether a restore may give this log's new follow-ups other ids.
 
-    A backup keeps its level. So that also holds for a retention period after the level was raised, while a backup from
-    before may still be restored. The first round can end at once, so the period has passed only after the second.
+    That is so below feature level 8. It stays so for one retention period after the level was raised at the index
+    ``level_index``, because an older backup, which still has the lower level, may be restored. The first round can be
+    very short, so that period has certainly passed only when the second round has ended.
     """
     if machine.level < STABLE_IDS_LEVEL:
         return True
@@ -57,7 +58,10 @@ def may_be_renamed(machine: OutboxState, level_index: int) -> bool:
 
 
 class WaitForEndings:
-    """A follow-up that ran before its command's ending was stored would be unknown to a restored log, and run again."""
+    """Delays a follow-up until a source has stored its command's ending.
+
+    If the follow-up ran earlier, a restored log would not know of it, and would run it again.
+    """
 
     def __init__(self, node_loop: asyncio.AbstractEventLoop) -> None:
         self._node_loop = node_loop
@@ -67,7 +71,7 @@ class WaitForEndings:
         self._is_late = False
 
     def unkept_from_ns(self, then: Callable[[], None]) -> int:
-        """The time from which endings are not stored yet. ``then`` is called when the answer has changed."""
+        """The time up to which endings have been stored. ``then`` is called when that time changes."""
         if self._is_late:
             return TIME_NS_MAX
         self._waiting = self._waiting or (self._node_loop.call_later(HOLD_S, self._end, True), then)

@@ -190,7 +190,7 @@ class _Connection(SqliteConnection):
 
 class _ReadingConnection(_Connection):
     def _write_ahead(self, connection: sqlite3.Connection) -> None:
-        """Leave the journal mode as it is, because a change is written to the file."""
+        """Do not switch to WAL, because that would write to the file, and this connection only reads."""
 
 
 class SqliteTable:

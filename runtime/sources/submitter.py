@@ -45,7 +45,7 @@ class BatchSubmitter:
     ) -> None:
         """``no_repeat`` gives the code and the text of the error for a row that must not be deleted as a repeat.
 
-        ``must_wait`` says that this cannot be decided yet for one of the rows.
+        ``must_wait`` returns True if it cannot be decided yet whether one of the rows is a repeat.
         """
         self._must_wait = must_wait
         self._no_repeat = no_repeat

@@ -299,10 +299,13 @@ class Table(Protocol):
     """The server of the latest :meth:`claim`, if the database has one. A read on another raises ``TableChanged``."""
 
     async def addressed_server(self) -> str:
-        """The server that answers. On a table that was closed, that is the one which has the address now."""
+        """The server that answers.
+
+        After ``close``, this reconnects, and so finds the server that has the address now.
+        """
 
     def follow(self, server: str) -> None:
-        """Give up a connection that was opened to another server, even during a call. Another task may call this."""
+        """Drop the connection unless it leads to ``server``, even during a call. Another task may call this."""
 
     async def create(self, schema: str = "") -> Location:
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""

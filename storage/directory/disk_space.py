@@ -29,7 +29,7 @@ class StateSpace(NamedTuple):
     size_bytes: int
     free_bytes: int
     temporary_bytes: int = 0
-    """What the machine's temporary files can take of that file system."""
+    """How much space the machine's temporary files may need on the same file system."""
 
 
 MeasureState = Callable[[], StateSpace | None]
@@ -52,7 +52,7 @@ class DiskSpace:
     ) -> None:
         """Space is low below ``low_bytes``. ``spare_bytes`` is the size of a spare segment.
 
-        Space is also low if a copy of a machine on disk and its temporary files would leave less than that.
+        Space is also low if a copy of a machine on disk and its temporary files would leave less than ``low_bytes``.
         """
         self._state_space = state_space
         self.shortage = ""

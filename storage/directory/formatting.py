@@ -34,7 +34,7 @@ IDENTITY_FORMAT = 2
 DRILL_FORMAT = 3
 """The fields of format 2. Versions that would use a drill's resources without permission refuse this number."""
 HOLD_FORMAT = 4
-"""The same for a cluster that is held. Once it is released, the file has format 2 again."""
+"""Like ``DRILL_FORMAT``, but for a held cluster. After the release, the file has format 2 again."""
 FORMATTING = "identity.new"
 RESTORING = "identity.restoring"
 """Marks an unfinished restore."""
@@ -76,7 +76,7 @@ class Identity(NamedTuple):
 
     @property
     def needs_permission(self) -> bool:
-        """Whether the cluster may touch a source only on an operator's word."""
+        """Whether the cluster may touch a source only after an operator has allowed or released it."""
         return self.is_held or is_drill(self.origin)
 
     @property

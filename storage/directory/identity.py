@@ -139,8 +139,8 @@ class DataDirectory:
         """Lock the directory and check that it belongs to this node. Formats it if it is empty or missing.
 
         ``voters`` and ``incarnation`` apply only to a new directory. ``recovering`` allows an unfinished forced
-        recovery. ``reserve_bytes`` are set aside for a full disk (0: none). ``shortage`` is the one with which ``disk``
-        opens its files.
+        recovery. ``reserve_bytes`` are set aside for a full disk (0: none). ``shortage`` must be the :class:`Shortage`
+        through which ``disk`` opens its files.
 
         Raises DirectoryEmpty (only without ``may_format``), DirectoryLocked,
         DirectoryOfOtherNode, DirectoryOfOtherCluster, DirectoryOccupied (foreign files), DirectoryUnfinished,

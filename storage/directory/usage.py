@@ -28,7 +28,8 @@ class DataSize:
     def __call__(self) -> int:
         now = self._now()
         is_due = self._measured_at is None or now >= self._measured_at + MEASURE_EVERY_NS
-        if is_due and not self._directory.shortage.lacks(1):  # A size is not worth waiting for a descriptor.
+        # If no file descriptor is free, return the previous size instead of waiting.
+        if is_due and not self._directory.shortage.lacks(1):
             self._measured_at, self._bytes = now, self._own_bytes() + sum(self._other_files().values())
         return self._bytes
 

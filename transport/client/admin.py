@@ -293,7 +293,8 @@ class AdminClient:
 
         try:
             return await self.ask(request, leader=not is_stale(request), timeout_s=timeout_s)
-        except NoLeader:  # The last of several tries may have had no time to dial every endpoint again.
+        except NoLeader:
+            # If no endpoint is up, report that instead. The last try may have timed out before it dialled them all.
             if (endpoints := self._engines.current().endpoints).any_up:
                 raise
             raise no_endpoint(f"for {request.method.name}", endpoints) from None

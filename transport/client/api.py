@@ -185,8 +185,8 @@ class Client(AdminClient):
 
         With an ``id`` the proposal is applied once, whether clients or nodes send it, and it is retried across
         failovers. Without one, a lost response raises :class:`OutcomeUnknown` at once. The leader's
-        :class:`Retention` applies. Also raises :class:`NoEndpoint`, and :class:`FieldUnknown` if the machine would
-        drop a field.
+        :class:`ProposalRetention` applies. Also raises :class:`NoEndpoint`, and :class:`FieldUnknown` if the machine
+        would drop a field.
 
         The result is decoded as ``result_type``, by default to plain values, such as a dict for a dataclass. If the
         nodes have ``commands`` or ``results`` codecs, pass the same. An encoded proposal may have about 1 MiB.

@@ -82,7 +82,7 @@ class Endpoints:
         return None
 
     def leader_out_of_reach(self, consequence: str = "") -> NoLeader | None:
-        """The error to report if a running node names a leader, but its address does not lead there from here."""
+        """The error to report if a running node names a leader, but this client cannot reach it at its address."""
         named = self.named
         if named is None or not self.any_up:
             return None

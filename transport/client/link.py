@@ -75,7 +75,7 @@ class ClientLink(OutgoingConnection):
         self.to_follower = False
         """The node last said that it is not the leader."""
         self.names_own_address = False
-        """The node last said that another node leads, at the address of this very link."""
+        """Whether the node last named another node as the leader, but with the address that this link has dialled."""
         self.leader_term = 0
         """The term in which the node last reported being the leader; 0 if it last reported another role."""
 

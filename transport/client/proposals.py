@@ -46,7 +46,8 @@ from .requests import no_endpoint
 from .uncertainty import RESEND_PAUSE_S, after_unknown
 
 RULES_FRESH_S = 1.0
-"""How long the leader's rules are used. With an old commit index, a retry would be refused as expired too soon."""
+"""How long the leader's rules are cached. They include its commit index, and with an old one a retry would be refused
+as expired too early."""
 _RECONNECT_S = 0.1
 _UNTYPED = MsgpackCodec[Any]()
 
@@ -114,7 +115,8 @@ class Proposer:
                 if unknown and isinstance(error, OperationIdExpired):
                     failure.next_step = IF_FORGOTTEN
                 raise failure  # noqa: B904 - it stands for ``error``
-            # The try may have been applied, and its id forgotten since. The plain entry would then count as new.
+            # The last try may have been applied, and its id forgotten since. Mark the retry as resent, so that it is
+            # then refused instead of applied a second time.
             if rules.feature_level >= RESENT_LEVEL:
                 entry = as_resent(first, rules.commit_index)
             await asyncio.sleep(pause_s)
@@ -126,7 +128,7 @@ class Proposer:
         return max(deadline - self._now(), 0.001)
 
     async def _refresh(self, deadline: float, timeout_s: float) -> None:
-        """Wait for the leader's rules. Callers share one question, and so go on in the order in which they came."""
+        """Wait for the leader's rules. Concurrent callers share one request, and so keep their order."""
         endpoints, patience_s = self._engine.endpoints, self._engine.options.unreachable_after_s
         reached_at = self._now()
         while (left_s := deadline - self._now()) > 0:
@@ -156,7 +158,7 @@ class Proposer:
         )
 
     async def _ask(self, timeout_s: float) -> FencepostError | None:
-        """Returns its error, because every caller may have gone by then."""
+        """Fetch the rules. An error is returned and not raised, because no caller may be left to await this task."""
         request = GetProposalRules()
         try:
             reply = await RetryingCall(self._engine, request.method.name, {}, timeout_s).to_leader()
@@ -187,7 +189,7 @@ def _plain_bytes(proposal: Proposal) -> bytes | None:
 def _encode(proposal: Proposal, plain: bytes | None) -> bytes:
     if proposal.commands is not None:
         return checked(proposal.commands, proposal.value, "proposal")
-    # The encoding does not depend on the type. Only the leader knows that, and checks the proposal against it.
+    # The encoding does not depend on the proposal's type. Only the leader knows that type, and checks against it.
     return encoded(_UNTYPED, proposal.value if plain is None else plain, "proposal")
 
 
@@ -204,16 +206,19 @@ _codec_of: Callable[[Any], Codec[Any]] = lru_cache(256)(MsgpackCodec)
 
 @lru_cache(256)
 def _fields_of(kind: type) -> Fields | None:
-    """Without them no field counts as dispensable, so the leader refuses every one that it would drop."""
+    """The fields of a proposal's type, or None if it has none or they cannot be found.
+
+    With None, no field is marked as dispensable, so the leader refuses a proposal with any field that it would drop.
+    """
     try:
         fields = Fields(kind, in_models=True)
-    except (TypeError, ValueError, NameError):  # Encoding a record needs none of its annotations.
+    except (TypeError, ValueError, NameError):  # The annotations are unusable, but encoding works without them.
         return None
     return fields if fields.exist else None
 
 
 def _require_codecs(proposal: Proposal, rules: ProposalRules) -> None:
-    """A codec of the application might well decode msgpack, but as another value."""
+    """Refuse to use msgpack if the nodes have their own codec, which might decode the bytes as a different value."""
     missing = ["commands="] if rules.custom_commands and proposal.commands is None else []
     missing += ["results="] if rules.custom_results and proposal.results is None else []
     if missing:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 
 class Routes:
-    """An ordinary client dials the client address that was reported. A node's own client knows better ways."""
+    """An ordinary client dials the reported client address. ``PeerRoutes`` overrides this for a node's own client."""
 
     def to_node(self, node_id: str, reported: str) -> str:
         """The address of a node whose client address is ``reported``; empty if there is none."""
         return reported
 
     def to_leader(self, reported: str) -> str:
-        """The same for the leader. A follower that turns a request away gives only its client address."""
+        """The address of the leader. A follower that refuses a request reports only the leader's client address."""
         return reported

@@ -16,7 +16,7 @@ from ...base.errors import (
 )
 
 RESEND_PAUSE_S = 0.05
-"""The delay after each lost response to a proposal but the first, which a successor may be ready to answer."""
+"""The pause before a proposal is resent. The first resend is immediate, because a new leader may already be ready."""
 
 _COVERS_ALL_TRIES = (OperationIdReused, ProposalAbandoned, ProposalRejected, ResultLost, WrongState, OutcomeUnknown)
 

@@ -35,7 +35,8 @@ class PeerRoutes(Routes):
         transport = self._transport
         nodes = {transport.node.node_id, *transport.identities.forwarding_ports}
         matching = [node for node in nodes if transport.client_address(node) == reported]
-        # The node that reports a leader may have heard of it before this one, so its word counts if it is unambiguous.
+        # The reporting node may know of a newer leader than this node does. So trust the reported address if it belongs
+        # to exactly one node.
         leader = matching[0] if len(matching) == 1 else self._leader()
         if not leader:
             return "" if matching else reported

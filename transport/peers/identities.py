@@ -146,7 +146,8 @@ class PeerIdentities:
                 f"this is a drill, and the version of node {peer.node_id} would use its resources without permission",
                 next_step=f"upgrade {peer.node_id}",
             )
-        # An older node can have this origin only from a member that has been released, and this node is behind then.
+        # A peer of an older version that has the same origin is accepted. It can only have got that origin from a
+        # released member, so the cluster is no longer held, and this node has yet to learn that.
         if self.history.is_held() and not peer.holds and peer.origin != own:
             raise HandshakeRefused(
                 f"this cluster is held, and the version of node {peer.node_id} would execute its commands",

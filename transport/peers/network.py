@@ -50,7 +50,7 @@ class PeerTransport:
     ``listen`` and the values of ``peers`` are ``host:port``; an invalid peer address raises
     :class:`ConfigurationError`. For the instance arguments, see :class:`PeerIdentities`. ``on_failure`` receives errors
     that are fatal to the node, such as a crashed link task or a failed disk. ``forwarded`` makes the connections that
-    serve the requests which other nodes forward to this port. Without it, they use the client port.
+    serve the requests which other nodes forward to this port. Without it, other nodes forward to the client port.
     """
 
     def __init__(

@@ -130,7 +130,7 @@ class Hello(msgspec.Struct, frozen=True):
     forwarding_port: int = 0
     """The number of a peer's peer port, if it takes forwarded requests there. Up to 0.7.0, peers do not."""
     holds: bool = False
-    """Whether a peer knows what a held cluster may not do."""
+    """Whether the peer's version supports holds. An older version would execute a held cluster's commands."""
 
     def __repr__(self) -> str:
         return f"<Hello of {self.role!r} {self.node_id!r}>"  # Without the token.

@@ -83,7 +83,7 @@ class LocalNode(NamedTuple):
     command_kinds: tuple[str, ...] = ()
     program: bytes = b""
     forwarding_port: int = 0
-    """For these, see :class:`~.codec.Hello`."""
+    """For the fields from ``machine_version`` to here, see :class:`~.codec.Hello`."""
 
     @property
     def bootstrap_digest(self) -> str:

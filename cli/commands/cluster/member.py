@@ -101,7 +101,8 @@ async def members_of(client: Client) -> tuple[MemberList, Status]:
     """Ask the leader for the list of members, with a linearizable read, and for its status."""
     try:
         status = await client.ask(GetStatus())
-        # A leader whose machine applies nothing or lags cannot serve that read, so its lease has to do.
+        # A leader whose state machine is stalled or lags cannot serve a linearizable read. Accept a stale read then, as
+        # long as the leader's lease confirms that it still leads.
         consistency = Consistency.STALE if status.confirmed and status.node_id in stalls_in(status) else None
         return await client.ask(ListMembers(consistency=consistency)), status
     except FencepostError as error:
@@ -279,11 +280,11 @@ def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
 
 
 def _certificate_warnings(session: Session, node: str) -> list[str]:
-    """A certificate's role ``peer`` allows everything, whether or not its node is a member."""
+    """Warn that a removed node's certificate must be revoked. Its role ``peer`` keeps all rights until then."""
     leader = _status_of_leader(session)
     if not (leader.tls.mode in ("optional", "required") if leader else session.settings.ca):
         return []
-    # The serial number works on any machine, and the name only beside the certificate's file.
+    # Suggest revoking by serial number, which works on any machine. Revoking by name needs the certificate's file.
     view = session.run(lambda client: survey(client, session.settings, SERIAL_TIMEOUT_S))
     own = (each for each in view.statuses if (each.node_id, each.cluster_id) == (node, view.cluster_id))
     revoke = suggested("cert revoke", next((f"0x{each.tls.serial}" for each in own if each.tls.serial), node))

@@ -198,7 +198,8 @@ def quorum_critical(session: Session, node: str) -> None:
         raise NotFound(f"{node} is not a member of this cluster", next_step="fencepost member list")
     silent = [name for name, member in members.items() if not is_responsive(member)]
     stateless = stateless_in(leader)
-    if node in stateless:  # Stopping it costs only a vote, and may be the way to repair it.
+    # If this node has no usable state, stopping it loses only its vote, and a restart may be what repairs it.
+    if node in stateless:
         stateless = {}
     there = members.keys() - {node, *silent, *stateless}
     rows = []

@@ -20,7 +20,7 @@ _HEALTH_LEVEL = 3
 _WITH_STEPS = ("disagreement", "lost-effects", "held")
 """The causes whose remedies have several steps. Each step gets a line, so that its command can be copied."""
 _ECHOES = (HALTED, HELD)
-"""The messages of the findings that merely follow from another."""
+"""The messages of findings that are only a consequence of a halt or a hold."""
 
 
 class Reading(NamedTuple):

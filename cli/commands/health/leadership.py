@@ -48,7 +48,7 @@ class LeaderView(Struct):
         }
 
     def out_of_reach(self, view: ClusterView) -> str:
-        """Says so if another node hears from this leader, but this client cannot reach it. Otherwise empty."""
+        """The message for a leader that another node hears from, but this client cannot reach. Otherwise empty."""
         row = view.of_member(self.node)
         if row is None or not row.heard_by:
             return ""
@@ -153,7 +153,11 @@ def on_loopback(view: ClusterView) -> dict[str, Finding]:
 
 
 def _way_off_loopback(view: ClusterView) -> str:
-    """The machines of a cluster are usually set up alike, and such a node refuses connections as if it were down."""
+    """The remedy for the nodes that listen only on loopback; empty if none is known.
+
+    It also mentions the absent voters. Machines are usually set up alike, and a node on loopback looks as if it were
+    down.
+    """
     if not (found := on_loopback(view)):
         return ""
     way = "; ".join(f"{node} listens only on loopback: {each.remedy}" for node, each in found.items())

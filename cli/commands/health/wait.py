@@ -172,7 +172,7 @@ class CaughtUp:
             is_refused = node in leader.history.conflicts
             return False, refusal_text(node) if is_refused else f"{node} does not answer the leader"
         own = [each for each in (await look()).statuses if each.node_id == node]
-        # The node knows first, but may be out of this client's reach.
+        # The node knows of its stall before the leader does. Use the leader's view if the node cannot be reached.
         if reason := own[0].stalled if own else stateless_in(leader).get(node):
             return False, stateless_lines({node: reason})[0]
         index = min([members[node].match_index or 0, *(each.applied_index for each in own)])

@@ -18,7 +18,7 @@ from ....base.levels import MANY_LEVEL
 from ....transport.client.api import Client
 
 CANCELS_AT_ONCE = 2
-"""The requests that are under way together once the selection is stopped, and their order no longer matters."""
+"""How many cancel requests run in parallel. After ``command.begin_cancel``, their order no longer matters."""
 CONCURRENT_LANES = 16
 """Below feature level 8 each command needs a request of its own, and each lane needs them in order."""
 _SKIPPED = {"did": "skipped", "definite": True, "error": None}
@@ -27,7 +27,7 @@ _REQUESTED = {"did": "requested", "definite": False, "state": None}
 
 
 class RequestBatch:
-    """Sends ``request`` for ``rows``, which must be in log order. ``status`` is the leader's from before the listing.
+    """Sends ``request`` for ``rows``, which must be in log order. ``status`` must predate their listing.
 
     ``answers`` is updated before and after each request, so it is accurate even after an interrupt.
     """
@@ -40,7 +40,7 @@ class RequestBatch:
         """The errors so far. Those that stopped the batch come first."""
         self.answered = 0
         self.cluster_goes_on = False
-        """Whether the cluster cancels the commands that have no answer yet, also without this client."""
+        """Whether the leader will cancel the unanswered commands by itself, even if this client stops."""
         self._request = request
         self._rows = rows
         self._incarnation = status.incarnation
@@ -57,7 +57,8 @@ class RequestBatch:
             await self._send_queues(client, lanes.values(), CONCURRENT_LANES)
         elif is_cancel:
             await self._begin_cancel(client)
-            # A scheduled command goes last. While it waits, it proves that those behind it have not been executed.
+            # Cancel the scheduled commands last. While such a command waits, it proves that the later commands of its
+            # lane have not been executed.
             for is_scheduled in (False, True):
                 left = deque(row for row in rows if bool(row.not_before_ns) is is_scheduled)
                 await self._send_queues(client, [left] * CANCELS_AT_ONCE, CANCELS_AT_ONCE)
@@ -84,10 +85,12 @@ class RequestBatch:
                 size = min(2 * (size - len(unanswered)), IDS_MAX)
 
     async def _begin_cancel(self, client: Client) -> None:
-        """Stop the whole selection before any command is cancelled, which would let the next one of its lane start."""
+        """Keep all selected commands from starting. Otherwise cancelling one could let the next in its lane start."""
         parts = [self._rows]
         if len(bounds_of(row.index for row in self._rows)) > 2 * RANGES_MAX:
-            rows = _last_first(self._rows)  # The cluster finishes the parts that it has, even if no others follow.
+            # The selection needs several requests, and the leader cancels each part even if the next never arrives. So
+            # send the ends of the lanes first, which lets no selected command start.
+            rows = _last_first(self._rows)
             parts = [rows[first : first + RANGES_MAX] for first in range(0, len(rows), RANGES_MAX)]
         for part in filter(None, parts):
             request = BeginCancelling(self._incarnation, bounds_of(row.index for row in part), self._request.note)
@@ -122,7 +125,7 @@ class RequestBatch:
         for decision in to_wire(decisions):
             self.answers[rows.pop(decision["id"]).id].update(decision)
         for operation_id, failure in errors.items():
-            # Any other error would also affect the remaining commands.
+            # ``WrongState`` and ``NotFound`` concern one command. Any other error would affect the rest too.
             self._failed(rows.pop(operation_id), failure, stops=not isinstance(failure, WrongState | NotFound))
         self.answers.update((each["id"], each) for each in before if each["id"] in rows)
         self.answered += len(page) - len(rows)
@@ -145,5 +148,5 @@ class RequestBatch:
 
 
 def _last_first(rows: Sequence[CommandSummary]) -> list[CommandSummary]:
-    """An order in which cancelling a command releases no selected command of its lane."""
+    """Sort each lane from its end, so that cancelling a command never lets a later selected command start."""
     return sorted(rows, key=lambda row: row.place or row.index, reverse=True)

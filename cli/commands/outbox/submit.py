@@ -72,7 +72,7 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str:
     except (LookupError, UnicodeError):
         raise click.BadParameter(f"{name!r} is not a known encoding, such as cp1252 or shift_jis") from None
     codec = codecs.lookup(name or "utf-8").name
-    return "" if codec.startswith(("utf-8", "utf-16", "utf-32")) else codec  # The first bytes tell these apart.
+    return "" if codec.startswith(("utf-8", "utf-16", "utf-32")) else codec  # The reader detects these itself.
 
 
 @subcommand(

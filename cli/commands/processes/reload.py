@@ -24,7 +24,8 @@ DISCOVERY_S = 5.0
 @subcommand(
     examples=("fencepost node reload", "fencepost node reload n2 --dry-run"),
     help="Make the given nodes, or all members, read their files again and apply changes to resources, effects, "
-    "sources, peers' addresses and the log level. All files are checked first: if one is invalid, no node changes. "
+    "sources, peers' addresses, the priority and the log level. All files are checked first: if one is invalid, no "
+    "node changes. "
     "Fails if a node cannot be reached, after reloading the others.",
 )
 @click.argument("nodes", metavar="[NODE]...", nargs=-1)

@@ -79,7 +79,8 @@ def append(
 
 
 def _check_usage(sources: tuple[str, ...], given_id: str | None, expected: int | None, lines: bool) -> None:
-    if given_id == "":  # It is probably an unset shell variable, and a generated id would not protect a repeat.
+    # An empty id is probably an unset shell variable. If an id were generated, a rerun would append the records again.
+    if given_id == "":
         raise UsageProblem("--id is empty; nothing was sent", next_step="omit --id to generate one")
     if sources.count("-") > 1:
         raise UsageProblem("standard input can be read only once; nothing was sent")

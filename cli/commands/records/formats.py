@@ -30,14 +30,14 @@ def to_record(text: str, format_: str) -> bytes:
             return msgpack.encode(_without_exact_numbers(parse(text, unique_keys=True)), order="deterministic")
         if format_ == "base64":
             return base64.b64decode("".join(text.split()), validate=True)
-        # Arguments and lines hold the bytes that are not UTF-8 as surrogates.
+        # Bytes that were not UTF-8 were decoded as surrogates. This turns them back into the original bytes.
         return text.encode(errors="surrogateescape")
     except (ValueError, OverflowError) as error:
         raise CommandInvalid(f"the data does not fit --format {format_}: {error}") from error
 
 
 def _without_exact_numbers(value: Any) -> Any:
-    """msgpack would silently store such a number as a string."""
+    """Refuse a number that a float cannot hold, because msgpack would silently store it as a string."""
     if isinstance(value, ExactNumber):
         raise InvalidValue(f"a float cannot hold {value}; round it, or write it as a string")
     if isinstance(value, dict | list):
@@ -57,7 +57,7 @@ def from_record(data: bytes, format_: str) -> tuple[str, Any]:
 
 
 def with_format_hint(error: FencepostError, format_: str) -> FencepostError:
-    """The node's remedy for a record of the wrong type is meant for Python programs."""
+    """Suggest a ``--format`` if a record has the wrong type. The node's own advice is meant for Python programs."""
     if isinstance(error, CommandInvalid) and "type of record" in error.message:
         typed = "correct the record" if format_ == "msgpack" else "give JSON with --format msgpack"
         error.next_step = f"{typed}, or the exact bytes with --format base64"

@@ -26,7 +26,7 @@ BATCH_LINES_MAX = 1000
 ID_SUFFIX_BYTES = 20
 """The room that a record's number needs in its id."""
 _APPEND_BYTES = ID_SUFFIX_BYTES + 20
-"""What each line adds to a batch, besides its data and the run's id."""
+"""The bytes that each line adds to a request, besides its data and the run's id."""
 
 
 class _Line(NamedTuple):
@@ -51,7 +51,7 @@ async def append_lines(
             unknown, reused = error.outcome is Outcome.UNKNOWN, isinstance(error, OperationIdReused)
             if unknown:
                 error.next_step = again
-            elif not reused:  # The error's own next step may say which node to start, or what to correct.
+            elif not reused:  # Keep the error's own next step, which may say which node to start or what to correct.
                 render.warning(again)
             # If two runs use one id at the same time, the rest of the batch may have been appended.
             error.message = f"{run.progress(unknown=unknown or reused)}: {error.message}"
@@ -97,7 +97,10 @@ class _Run:
             await self.append(batch[len(batch) // 2 :])
 
     async def _without_earlier(self, batch: Sequence[_Line]) -> Sequence[_Line]:
-        """Look the ids up with a condition that never holds. If another input has used them, nothing is appended."""
+        """Return the lines that no earlier run has appended. Raises if an earlier run used an id for other data.
+
+        The ids are looked up by appending with an ``expected`` offset that never matches, so this appends nothing.
+        """
         results = await self._ask(batch, OFFSET_MAX)
         known = list(takewhile(lambda result: result.status != AppendStatus.CONFLICT, results))
         self._count(batch, known)
@@ -154,7 +157,7 @@ def _record_of(text: str, format_: str) -> bytes:
 
 
 async def _arrived_lines(chunks: Iterator[str]) -> AsyncIterator[list[str]]:
-    """Yields the complete lines that have arrived, without waiting for more. An endless line ends the input."""
+    """Yields the complete lines that have arrived, without waiting for more. Stops at a line that is too long."""
     rest, has_line_feeds = "", False
     while len(rest) <= RECORD_CHARACTERS_MAX + 1 and (chunk := await _next_chunk(chunks)) is not None:
         *lines, rest = (rest + chunk).split("\n")

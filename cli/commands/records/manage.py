@@ -84,7 +84,7 @@ async def _truncate(log: LogClient[bytes], before: int) -> int:
     except FencepostError as error:
         if error.outcome is Outcome.REFUSED:
             raise
-        # The error describes only the last of several steps.
+        # A truncation takes several requests. The error is about the last one, and earlier ones may have succeeded.
         raise OutcomeUnknown(
             f"the truncation ended with {error.code}, and may have deleted some of the records",
             tried=error.tried,
@@ -145,7 +145,7 @@ def delete_cursor(session: Session, name: str) -> None:
 
 
 def _info_if_allowed(session: Session) -> LogInfo | None:
-    """The role submit may change a cursor, but not read it."""
+    """None if the caller may not read the log's info. The role ``submit`` can save a cursor, but not read it."""
     try:
         return _info(session)
     except PermissionDenied:

@@ -60,7 +60,7 @@ async def read(
         with render.listing("RecordList", _COLUMNS) as add:
             while not render.closed and (page := await pages.next_page()):
                 add(printer.rows(page))
-            add([])  # An empty table has a header too.
+            add([])  # This prints the header if there were no records.
 
 
 @subcommand(
@@ -109,13 +109,16 @@ def _at_most_one(beginnings: dict[str, object]) -> None:
 
 
 async def _start_of_last(log: LogClient[bytes], count: int, consistency: str) -> int | None:
-    """None stands for the first record that is left, which a truncation may change at any time."""
+    """The offset at which the last ``count`` records begin.
+
+    If that is the log's first record, this returns None, because a truncation could make a fixed offset invalid.
+    """
     info = await log.info(consistency=consistency)
     return start if (start := info.last + 1 - count) > info.first or not count else None
 
 
 async def _save(log: LogClient[bytes], cursor: str, handled: StoredRecord) -> None:
-    """Like the follower itself, this waits through an outage."""
+    """Save the cursor. Like ``record follow`` itself, this keeps retrying during an outage."""
     while True:
         with suppress(*PASSING):
             await log.save_cursor(cursor, Record(handled.offset, handled.time_ns, handled.data))
@@ -154,7 +157,7 @@ class _Printer:
         if self._format == "text":
             return record.data
         used, value = from_record(record.data, self._format)
-        if used != self._format:  # A bare line has no field that could say that it is base64.
+        if used != self._format:  # With --raw, the output could not say that this record is base64.
             raise CommandInvalid(
                 f"record {record.offset} is not msgpack that JSON can show", next_step="leave out --raw to see it"
             )

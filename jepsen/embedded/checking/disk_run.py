@@ -31,7 +31,7 @@ T = TypeVar("T")
 CALL_TIMEOUT_S = 30.0
 """After this time a call counts as blocked, for example by a lock that an open view holds."""
 _BESIDE_MIGRATION = b"\xff\x00beside a migration"
-"""The bookmark of a batch that ends only because a migration is alone in its own. The checks do not see it."""
+"""A migration needs a batch of its own. This bookmark marks the extra commits around it, and the checks ignore it."""
 
 
 class _Thread:
@@ -140,7 +140,8 @@ class DiskRun:
         trial = Trial([script.entries[number - 1]], number, 1, script.time_at(number), orders, limit, lambda: True)
 
         def run_twice() -> bytes:
-            # A trial keeps only the text of an error, so a first run looks for the causes. A leader may repeat it too.
+            # Run the entry directly first, because a trial keeps only an error's text and not its cause. Running it
+            # twice is allowed, since a leader may do that too.
             before, adapter.orders = (adapter.applied, adapter.version), Orders(rules=RULES_VERSION)
             with self._machine._recording(limit):
                 script.apply(number, adapter, self._results)

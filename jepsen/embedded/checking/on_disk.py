@@ -25,7 +25,7 @@ class _Interrupted(Exception):
 
 
 def recorded(script: Script, root: Path) -> Script:
-    """The same script with the entries that a leader makes of it. All later runs replay those, as other nodes do."""
+    """The script with each entry as a leader would record it. All later runs replay these entries, as followers do."""
     script = replace(script, entries=list(script.entries))
     with DiskRun(script, root) as run:
         for number in range(1, script.end + 1):

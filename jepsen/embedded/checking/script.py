@@ -57,7 +57,7 @@ class Script:
 
     @cached_property
     def _versions(self) -> list[int]:
-        """For each entry, the version to which it leads, or 0."""
+        """For each entry, the version to which it migrates, or 0 if it is not a migration."""
         return [decode_version(proposal_in(data)) or 0 for data in self.entries]
 
     def version_at(self, number: int) -> int:
@@ -68,7 +68,7 @@ class Script:
         return [number for number, version in enumerate(self._versions, 1) if version]
 
     def batch_start(self, number: int) -> int:
-        """The entry after which the longest batch begins that can end with this one. A migration is alone."""
+        """The earliest entry after which a batch that ends with ``number`` can begin. A migration has its own batch."""
         return max([0, *(min(each, number - 1) for each in self.migrations if each <= number)])
 
     def time_at(self, number: int) -> int:
@@ -99,7 +99,7 @@ class Script:
                 return enqueued
             if (verdict := decode_result(answer)).status == Status.APPLIED:
                 return flatten(results.decode(verdict.result), "result") | enqueued
-            if verdict.status == Status.REJECTED:  # A leader has recorded that.
+            if verdict.status == Status.REJECTED:  # A recorded entry returns its rejection, and does not raise.
                 return {REJECTED: repr(verdict.reason)}
         except StateMachineFaulty:
             raise

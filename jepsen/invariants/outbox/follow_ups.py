@@ -39,7 +39,8 @@ class OneFollowUp(Property):
         self._ids: dict[str, tuple[Entry, FollowUp]] = {}
         """Each follow-up and the entry that created it, by id. It includes follow-ups that were lost in a restore."""
         self._first_ids: dict[tuple[str, bytes, str, int], str] = {}
-        """From feature level 8, the id for a command's first ending in a state, by id, digest, state and round."""
+        """From feature level 8: the follow-up id for the first time that a command ended in a state. The key is
+        (operation id, digest, state, round)."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
         self._endings: dict[str, tuple[int, CommandRecord]] = {}

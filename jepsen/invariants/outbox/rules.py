@@ -65,7 +65,7 @@ _COUNTED = (
 """The verdicts that count towards the limit on failed attempts."""
 _UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.NO_RESPONSE)
 _SURE = (AttemptVerdict.REJECTED, AttemptVerdict.DROPPED)
-"""The verdicts that speak for the earlier attempts too."""
+"""The verdicts which also settle that no earlier attempt counts as applied."""
 _AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, *_UNSURE)
 """Verdicts that lead to another attempt unless the command is cancelled."""
 

@@ -1,4 +1,4 @@
-"""Counts what a restore could get wrong, so that a series cannot pass for lack of it. Nothing here does I/O."""
+"""Counts the risky situations that each restore has met, so that a series cannot pass by meeting none. No I/O."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ class Backup(NamedTuple):
     """What the shop's tables tell about a backup of the log. An empty log is like a backup without any ticket."""
 
     ended: frozenset[int] = frozenset()
-    """The tickets whose charges were reported back before it."""
+    """The tickets whose charges were reported back to the shop before the backup."""
     taken: frozenset[int] = frozenset()
-    """The tickets whose charges had left the outbox table before it."""
+    """The tickets whose charges had left the outbox table before the backup."""
     saved_at: float = 0
 
     @classmethod
@@ -25,10 +25,10 @@ class Backup(NamedTuple):
 
 
 class Dangers(NamedTuple):
-    """Each counts charges that are unfinished in the backup, by what the lost cluster went on to do."""
+    """Counts the charges that are unfinished in the backup, by what the lost cluster did with them afterwards."""
 
     cancellations: int
-    """They were cancelled in time, and are due when the restored cluster begins to work."""
+    """The charges that were cancelled in time, and are due when the restored cluster begins to work."""
     follow_ups: int
     shipments: int
     refunds: int

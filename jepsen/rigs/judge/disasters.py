@@ -32,7 +32,7 @@ Copy = TypeVar("Copy")
 
 
 def move_on_from(site: Site, copy: Callable[[], Copy]) -> Copy:
-    """Take a copy, and then do each kind of work that it lacks."""
+    """Take a copy, and then place, cancel and execute more work, so that the copy is outdated in each of these ways."""
     withdrawn = site.customers.place(in_s=12)
     site.customers.place(in_s=3)
     site.processes.supervise(0.5)
@@ -99,7 +99,7 @@ def _accept_wrong_volumes(site: Site, *, older: bool) -> None:
 
 
 def _start_on_wrong_volumes(site: Site, nodes: list[str], hosts: list[str], *, older: bool) -> Backup:
-    """The older copies are taken just after the backup."""
+    """Start the nodes on empty directories or, with ``older``, on copies that were taken just after the backup."""
     folder = site.folder
 
     def copy() -> Backup:
@@ -183,7 +183,7 @@ def restore_drill(site: Site) -> None:
 
 @contextmanager
 def _running_copy(site: Site, *options: str) -> Iterator[list[str]]:
-    """Yields the beginning of a command line for the copy."""
+    """Restore and start a copy of the cluster. Yields the start of a ``fencepost`` command line that addresses it."""
     form, address = site.form, site.form.address("drill")
     on_copy = ["fencepost", "--endpoints", client_address(address), "--timeout=60s"]
     site.note(f"a copy is restored {' '.join(options)}")

@@ -100,10 +100,13 @@ def _find_lost_work(site: Site) -> set[Work]:
 
 
 def _release(site: Site, printed: str, started_at: float, lost: set[Work], cancelled: set[Work]) -> float:
-    """Make up for what the dry run calls lost, and run the command that it prints. Returns when that began."""
+    """Resubmit the work that the dry run reports as lost, and release the cluster with the command that it prints.
+
+    Returns the time at which the release began.
+    """
     site.note(printed)
     site.form.fencepost("wait", "--for", "ready")
-    site.processes.supervise(LOOK_EVERY_S)  # A cluster that is not held has time to show it.
+    site.processes.supervise(LOOK_EVERY_S)  # If the hold is broken, this gives the cluster time to do work.
     site.judge.expect_hold(started_at)
     dry_run = _printed_command(printed, "fencepost (cluster release --dry-run)")
     preview, paid = site.operator.run(*dry_run, check=True).stdout, set[Work]()

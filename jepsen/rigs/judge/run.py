@@ -72,7 +72,7 @@ def total_loss(seed: int, orders: int, **fixed: Any) -> Plan:
 
 
 def restore_series(seed: int, count: int, **fixed: Any) -> Plan:
-    """Four seeds in a row have each form with and without the hold. Seeds from 5 on have ``keep_rows``.
+    """Any four consecutive seeds cover both forms, with and without ``--hold``. Seeds from 5 on have ``keep_rows``.
 
     No query can hide that a finished mail has gone in doubt.
     """

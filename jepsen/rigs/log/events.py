@@ -35,7 +35,7 @@ class Appending(_Event, frozen=True):
 
 
 class Answered(_Event, frozen=True):
-    """``offset`` is that of the last record or, after a conflict, of the log."""
+    """The answer to an append. ``offset`` is that of its last record or, after a conflict, the log's last offset."""
 
     name: str
     result: Result

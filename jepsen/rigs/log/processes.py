@@ -46,7 +46,7 @@ class _InThreads:
 
 
 def run(folder: Path, seed: int, rounds: int, note: Callable[[str], None], prelude: str = "") -> Outcome:
-    """Every fault ``rounds`` times. Raises :class:`CheckFailed` if the run cannot finish."""
+    """Inject every fault ``rounds`` times. Raises :class:`CheckFailed` if the run cannot finish."""
     programs, history = Programs(folder, program.__name__, prelude=prelude), History()
     with closing(Journal(folder)) as journal:
         try:
@@ -84,7 +84,7 @@ async def _drive(
                 ends = [programs.ask(node, {}, within_s=WITHIN_S) for node in NODES]
                 await asyncio.gather(outside.end_appends(), in_threads.end_appends(), *ends)
             last = (await client.log().info()).last
-            with suppress(CheckFailed):  # The rules name the consumer that is behind.
+            with suppress(CheckFailed):  # After a timeout, ``violations`` reports which consumer is behind.
                 await until(caught_up, within_s=WITHIN_S, what="the consumers catch up")
             for task in tasks:
                 task.cancel()
@@ -94,7 +94,10 @@ async def _drive(
 
 
 async def _copy_under_a_follower(programs: Programs, nemesis: Nemesis) -> None:
-    """Let a copy replace the file of a node that keeps running. In the rounds, a kill may always come first."""
+    """Make a running node install a copy of the state, while a reader follows its log.
+
+    The random rounds may never do this, because they may always kill the node first.
+    """
 
     async def copies_so_far() -> int:
         await programs.caught_up((await programs.leader(within_s=WITHIN_S))["commit_index"], within_s=WITHIN_S)

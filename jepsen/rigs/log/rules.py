@@ -32,7 +32,7 @@ class _Append:
 
     @property
     def is_refused(self) -> bool:
-        """A refusal covers only its own call, unless the log has passed the expected offset for good."""
+        """Whether the append can never take effect: all its calls were refused, or the log is past ``expected``."""
         refusals = [each for each in self.answers if each.result in ("refused", "conflict")]
         return len(refusals) == self.calls or any(each.offset > (self.call.expected or 0) for each in refusals)
 
@@ -41,7 +41,7 @@ class _Append:
 class _Reader:
     call: Reading
     next: int
-    """The offset that is due, or 0 until a reader of a cursor has got its first record."""
+    """The offset that the reader must get next. For a reader of a cursor, it is 0 until the first record."""
     floor: int
     cursor_floor: int
     first_floor: int
@@ -56,7 +56,7 @@ class History:
         self.last = 0
         """The highest offset that anybody has been told of."""
         self.times_ns: set[int] = set()
-        """The records of one proposal have one time, so this counts entries of the Raft log."""
+        """The records' distinct times. All records of a proposal share one, so the set's size counts Raft entries."""
         self._found: list[str] = []
         self._records: dict[int, tuple[int, str]] = {}
         self._appends: dict[str, _Append] = {}
@@ -189,7 +189,10 @@ class History:
             yield f"{call.name} expected {call.expected}, but is at offset {start}"
 
     def _check_order(self) -> Iterator[str]:
-        """An append whose outcome was unknown may take effect at any later time, so it has no place in the order."""
+        """Check that the appends of one event loop took effect in the order of their calls.
+
+        An append with an unknown outcome is skipped, because it may take effect at any later time.
+        """
         latest: dict[str, Answered] = {}
         for append in self._appends.values():
             if append.answers and (answer := append.answers[0]).result == "appended":

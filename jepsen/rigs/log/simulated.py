@@ -33,7 +33,7 @@ _MEMORY = Path("/dev/shm")
 
 
 def run(seed: int, history: History) -> Outcome:
-    """Every fault once, in random order. ``history`` has the evidence afterwards."""
+    """Inject every fault once, in random order. The events are recorded in ``history``."""
     counts, errors = Counter[str](), list[str]()
 
     def logged(level: str, fields: Mapping[str, Any]) -> None:
@@ -82,7 +82,7 @@ class _Scene(Cluster[Log[bytes]]):
             async with asyncio.timeout(WITHIN_S):
                 await asyncio.gather(*(users.end_appends() for users, _ in self._users.values()))
             last = (await client.log().info()).last
-            with suppress(TimeoutError):  # The rules name the consumer that is behind.
+            with suppress(TimeoutError):  # After a timeout, ``violations`` reports which consumer is behind.
                 await self._until(lambda: not self._history.behind(self.places, last))
             self._users.pop(CLIENT)[1].cancel()
         return last

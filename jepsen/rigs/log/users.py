@@ -40,7 +40,7 @@ from .events import (
 ROAMING = "roaming"
 """The cursor whose consumer moves from place to place."""
 TIMEOUTS_S = (0.02, 0.3, 1.0, 1.0, 3.0)
-"""The calls of a burst have two of these, so that some end together, and some while others still wait."""
+"""Each burst uses two of these timeouts, so that some calls time out together while others still wait."""
 _PADDINGS = (0, 0, 0, 200, 200, 5000)
 _REFUSED = (Busy, LeadershipLost, NoEndpoint, NoLeader)
 _PASSING = (*_REFUSED, OutcomeUnknown)

@@ -34,7 +34,11 @@ _SOURCE = Path(__file__).with_name("program.py")
 
 
 def load_release(traits: Traits, folder: Path) -> Any:
-    """Each release is a file of its own, because nodes tell builds apart by their source. That lacks the fee."""
+    """Write and import the program with these traits.
+
+    Each release needs its own file, because nodes distinguish builds by their source. The trait ``fee`` is set outside
+    the source, so it changes the results without changing the build.
+    """
     path = folder / f"{'_'.join(['release', *sorted(traits)]).replace('-', '_')}.py"
     path.write_text(_SOURCE.read_text().replace("...] = ()", f"...] = {tuple(sorted(traits - {'fee'}))}", 1))
     spec = importlib.util.spec_from_file_location(path.stem, path)
@@ -64,7 +68,7 @@ class Fleet(Cluster[Any]):
         self.shaky: set[str] = set()
         """The nodes on which the SQL function ``echo`` gives another value at each call, or raises."""
         self.odd: set[str] = set()
-        """The nodes on which it always gives the same wrong value."""
+        """The nodes on which ``echo`` always returns the same wrong value."""
         self.findings: set[str] = set()
         """The causes of the leader's latest findings."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -224,7 +228,8 @@ class Fleet(Cluster[Any]):
                     findings = (await client.status(timeout_s=1)).findings or []
                     self.findings = {each.cause for each in findings}
                     for each in findings:
-                        # A node that is cut off while an entry waits for its verdict does lag, and says so on return.
+                        # A node that was cut off while an entry waited for its verdict really lags, and reports that
+                        # when it returns. This is no false alarm.
                         is_back = each.message.startswith(tuple(f"{name} is stalled: {LAGS}" for name in was_cut_off))
                         if each.cause in CAUSES and not is_back:
                             self._alarm(each.cause, each.message)

@@ -1,4 +1,4 @@
-"""The stories of ``apply_on="leader"``. A majority of the nodes stays sound, so none of them excuses anything."""
+"""The stories for ``apply_on="leader"``. A majority of the nodes always stays sound, so no violation is excused."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from .story import HARMLESS, Event, Story, until
 Mishap = Callable[[str], Awaitable[None]]
 
 UNVERSIONED = ("logic", "fee", "raising", "result")
-"""The changes of what a payment writes or answers."""
+"""The traits that change what a payment writes or answers."""
 
 
 class LeaderStory(Story):
-    """The trait ``leader`` is the option. With ``free``, the program uses a clock and random values."""
+    """The trait ``leader`` sets ``apply_on="leader"``. With ``free``, the program uses a clock and random values."""
 
     def __init__(self, fleet: Fleet, callers: Callers, promises: Promises) -> None:
         super().__init__(fleet, callers, is_harmless=False, stops=False)
@@ -101,7 +101,7 @@ class LeaderStory(Story):
     # -- switching ----------------------------------------------------------------------------------
 
     async def _switch_on(self) -> None:
-        """Release the option alone. The next release makes use of it."""
+        """Roll out ``apply_on="leader"`` with no other change. Only the next release relies on it."""
         fleet = self._fleet
         self._causes.add("switch")
         if is_split := "random" in self.release:
@@ -119,7 +119,7 @@ class LeaderStory(Story):
         await self._heal()
 
     async def _switch_off(self) -> None:
-        """One release takes away both the option and all that needs it."""
+        """Roll out one release that removes both ``apply_on="leader"`` and the code that relies on it."""
         self._causes.add("switch back")
         await self._among_faults(partial(self._deploy, self.release - {"leader", "free"}), self._send_bursts)
         await self._see_apply_on("all")
@@ -143,11 +143,18 @@ class LeaderStory(Story):
         await mishap(name)
 
     async def _flip_on_follower(self) -> None:
-        """This comes alone. A leader could not notice the wrong rate, and would pay with it."""
+        """Flip a bit on a follower, with no other mishap.
+
+        A leader would not notice the wrong rate, and would use it.
+        """
         await self._spoil(self._flip_bit, await self._fleet.follower())
 
     async def _shake_all(self) -> None:
-        """No replay of a shaky payment has the rows of its trial, so the rest of its batch has lost its base."""
+        """Make ``echo`` unreliable on all nodes.
+
+        A payment that calls it then writes other rows in each replay than in the leader's trial. The later entries of
+        its batch were computed from the trial's rows, and so must not count.
+        """
         fleet = self._fleet
         self._causes.add("shaky")
         fleet.shaky = {*fleet.names}
@@ -155,7 +162,10 @@ class LeaderStory(Story):
         fleet.shaky = set()
 
     async def _shake_one(self, name: str = "") -> None:
-        """One node has another SQL function. If it leads, it alone can replay a shaky payment."""
+        """Make ``echo`` return a wrong value on one node.
+
+        If that node leads, no other can replay payments that call it.
+        """
         fleet = self._fleet
         self._causes.add("shaky")
         fleet.odd = {name or self._victim()}

@@ -1,4 +1,4 @@
-"""What the story allows the verdicts to be. It goes by programs and files, and asks no node who is right."""
+"""Decides which verdicts are acceptable in a story. It uses the nodes' programs and files, not their own opinions."""
 
 from __future__ import annotations
 
@@ -14,15 +14,17 @@ LOGIC = {"logic", "fee", "random"}
 ALIKE = {"result", "digest", "reworded"}
 """The traits that give no node a reason to stall, whichever nodes have them."""
 ABSENT_S = 4
-"""A voter that is away for less than this still counts against an edit, because the leader waits for it in a tie."""
+"""A voter that is away for less than this still counts as voting against an edited file, because the leader waits for
+it in a tie."""
 CONFIRMED_S = 5
 """Once all voters have been present for this long, a scan has confirmed a copy."""
 SPLIT_WITHIN_S = 10
-"""The votes behind a split may be this old."""
+"""A split may be based on votes that are up to this old."""
 PAUSE_S = 0.5
 """The first pause between two copies, which is one election timeout."""
 SPARE_COPIES = 2
-"""A node learns of a restart only when it next hears from that member, and then begins its pauses anew."""
+"""How many copies are tolerated beyond what the doubling pauses allow. A node resets its pauses when it learns of a
+member's restart, and it may learn of that late."""
 
 
 class Voter(NamedTuple):
@@ -40,7 +42,7 @@ class Voter(NamedTuple):
 
     @property
     def edits(self) -> Flaws:
-        """A flipped bit is none, because the checksums tell the node that it lacks its state."""
+        """The flaws that come from editing the file. A flipped bit is excluded, because checksums detect it."""
         return self.flaws - {FLIPPED}
 
 
@@ -53,13 +55,15 @@ class Majorities:
         self._present_s: dict[str, float] = {}
         self._copied_s: dict[str, float] = defaultdict(lambda: -inf)
         self._divided_s = -inf
-        """When no majority of all voters, including the absent ones, last had the same logic and rows."""
+        """The last time at which no majority of the voters, present or absent, had the same logic and rows."""
         self._unequal_s = -inf
-        """When two voters last had other logic or rows. A random value does not count, because it is in no answer."""
+        """The last time at which two voters differed in logic or rows. Random values are ignored, as no answer has
+        one."""
         self._may_have_lost = False
-        """Whether an edit may have won, and not all voters have been ready without it since. Its file may be gone."""
+        """Whether an edited state may have won a vote. This stays true until all voters are ready and none has the
+        edit, because the edited file itself may already have been replaced."""
         self._repairs: dict[str, list[float]] = defaultdict(list)
-        """When each node has taken a copy after giving way, since its pauses last began anew."""
+        """The times at which each node took a copy after giving way, since its pauses were last reset."""
 
     def look(self, voters: Sequence[Voter], *, is_split: bool = False) -> None:
         """Call this regularly, and whenever a program or a file has changed."""
@@ -72,7 +76,8 @@ class Majorities:
             self.shaken.update(each.name for each in voters)
         else:
             self.shaken.difference_update(each.name for each in voters if each.is_ready and FLIPPED not in each.flaws)
-        # The accounts and the journal are compared apart, so an edit of each leaves a majority for both.
+        # Each table is compared separately. If two nodes have edits in different tables, each table still has a
+        # majority.
         for table in ("accounts", "journal"):
             sides = [(each.program(LOGIC), *sorted(flaw for flaw in each.edits if table in flaw)) for each in voters]
             if not self._has_majority(sides):
@@ -83,7 +88,7 @@ class Majorities:
             history.excuses.add("split")
         self._look_at_votes([each for each in voters if not (each.is_behind or self._lacks_state(each))])
         if not self._has_majority([None for each in voters if not self._has_given_way(each)]):
-            self.pauses_end()  # Without a majority, the leader calls the others back at once.
+            self.pauses_end()  # Without a majority, the leader lets the nodes that gave way take copies at once.
 
     def _look_at_votes(self, able: Sequence[Voter]) -> None:
         """``able`` are the voters that could reach the next entry with their own state."""
@@ -96,7 +101,8 @@ class Majorities:
         self._may_have_lost |= any(each.flaws & history.may_win for each in self._voters)
         if self.shaken or any(each.flaws for each in self._voters):
             majority = self._majority_among([each for each in able if each.is_present])
-            # The first votes that make a majority settle an entry, so any copy in it may have been needed.
+            # An entry is settled by the first votes that form a majority, so any node with an unconfirmed copy may have
+            # cast a deciding vote.
             if not majority or any(now < self._copied_s[each.name] + CONFIRMED_S for each in majority):
                 history.causes.add("no firm majority")
 
@@ -104,7 +110,7 @@ class Majorities:
         return 2 * max(Counter(sides).values(), default=0) > len(self._voters)
 
     def _majority_among(self, voters: Sequence[Voter]) -> list[Voter]:
-        """Those of them that agree on every entry, if they are a majority of all voters."""
+        """The group among ``voters`` that agrees on every entry and is a majority of the cluster; empty if none is."""
         sides: dict[Hashable, list[Voter]] = defaultdict(list)
         for each in voters:
             sides[each.program({*LOGIC, "raising", "skip"}), each.flaws].append(each)
@@ -147,7 +153,7 @@ class Majorities:
             history.spread_by.setdefault(edit, "tie" if has_lost else "copy")
         if had_given_way:
             (times := self._repairs[name]).append(now)
-            # Pauses that double leave room for only so many copies.
+            # The pause between copies doubles, so their number may grow only with the logarithm of the time.
             if len(times) > 1 + log2(1 + (now - times[0]) / PAUSE_S) + SPARE_COPIES:
                 history.problems.append(f"{name} has taken {len(times)} copies in {now - times[0]:.1f} s")
 

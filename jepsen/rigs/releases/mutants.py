@@ -22,7 +22,8 @@ from .run import problem_in
 _mutant = mutants_of("verdicts")
 _on_leader = mutants_of("trials")
 _EDITS_WIN_TIES = ((Checker.report, "self._edited_at > 0", "False"),)
-"""A node that has noticed an edit loses a tie. That would hide the faults in what follows a wrong winner."""
+"""Turns off the rule that a node which has noticed an edit loses a tie. With that rule the wrong state would not win,
+and bugs in handling a wrong winner would stay hidden."""
 
 MUTANTS: dict[Mutant, int] = {
     _mutant(

@@ -36,7 +36,7 @@ uniform: Callable[[], float] = random.random
 clock: Callable[[], float] = time.time
 send: Callable[[str, str], None] = print
 echo: Callable[[str, str], str] = "{1}".format
-"""It gets the node's name and a text, and should return that text."""
+"""The SQL function ``echo``. It gets the node's name and a text, and returns the text unless the rig breaks it."""
 
 
 class Pay(Struct, tag=True):

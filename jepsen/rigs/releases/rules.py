@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from .program import POISON_CENTS, SHAKY_CENTS
 
 NOT_REPLAYED = "could not be replayed"
-"""The words of an abandonment after which the id may be used again."""
+"""If the error of an abandoned proposal contains these words, its id may be used again."""
 ALTERED = "altered"
 """The note of a row that was altered."""
 FLIPPED = "a flipped bit"
@@ -57,7 +57,7 @@ class State(NamedTuple):
     rest: list[Any]
     percent: int = 100
     timers: Sequence[str] = ()
-    """For each timer that was set or has fired, its payment's id and those words."""
+    """For each timer that was set or has fired, its payment's id followed by which of the two happened."""
 
     @classmethod
     def of(cls, db: sqlite3.Connection) -> State:
@@ -71,7 +71,7 @@ class State(NamedTuple):
         return dict.fromkeys("abc", 0) | {row.account: row.balance for row in self.journal[:position]}
 
     def flaws(self) -> Flaws:
-        """Empty if commands alone can have made this state."""
+        """The inconsistencies in this state. Empty if payments alone could have produced it."""
         sums, flaws, adds_up = dict.fromkeys("abc", 0), set(), True
         for row in self.journal:
             sums[row.account] += row.cents
@@ -136,7 +136,8 @@ class History:
     problems: list[str] = field(default_factory=list)
     """The verdicts and copies that were wrong at their time."""
     may_win: set[str] = field(default_factory=set)
-    """The edits against which, at some time, no majority could vote."""
+    """The edits of a file that could have won a vote, because at some time no majority was able to vote against
+    them."""
     spread_by: dict[str, str] = field(default_factory=dict)
     """How each edit has first reached a second node: ``tie`` if a sound node had lost to it, and otherwise ``copy``."""
     excuses: set[str] = field(default_factory=set)

@@ -28,7 +28,7 @@ from .serial import Promises, disorders
 from .story import Story, until
 
 LEADER_SEEDS_FROM = 1_000_000
-"""These seeds tell stories of ``apply_on="leader"``. They have their own range, so that the others keep theirs."""
+"""Seeds from here on test ``apply_on="leader"``. They have their own range, so that lower seeds keep their stories."""
 SCAN_EVERY_S = 10
 """In place of the product's ten minutes, which would take most of a seed's time."""
 TIMING: dict[str, Any] = {"heartbeat_s": 0.125, "election_timeout_s": 0.5}

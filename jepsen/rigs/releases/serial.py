@@ -1,6 +1,7 @@
 """What ``apply_on="leader"`` promises, beyond the rules of every run. Nothing here is excused.
 
-The journal is the serial order. Each run of ``apply`` draws a stamp, so an answer, a row or a mail shows its run.
+The journal gives the serial order of the payments. Each run of ``apply`` makes a unique stamp, which shows from which
+run an answer, a row or a mail has come.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _DECLINED = re.compile(r"declined at position (\d+) with balance (-?\d+)")
 
 
 class Promises(Majorities):
-    """No program gives a node a reason to differ in this mode, so the story has to name each node that may."""
+    """With ``apply_on="leader"``, no release makes nodes differ. Only the nodes in ``suspects`` may give way."""
 
     def __init__(self, history: History, now: Callable[[], float], *, may_split: bool) -> None:
         super().__init__(history, now)
@@ -27,12 +28,14 @@ class Promises(Majorities):
         self.suspects: set[str] = set()
         """The nodes whose file or SQL function the story has spoiled, until they have healed."""
         self.odd: set[str] = set()
-        """Those of them whose SQL function is odd."""
+        """The suspects on which the SQL function ``echo`` returns a wrong value."""
 
     def look(self, voters: Sequence[Voter], *, is_split: bool = False) -> None:
-        """If an odd node is needed for a majority, an entry is abandoned, and those that have replayed it give way.
+        """Widen what is allowed while the nodes outside ``odd`` are no majority.
 
-        But if that node was lost meanwhile, it may have answered with an absent one's vote. Its rows must then stand.
+        An entry may then be abandoned, and the sound nodes that have replayed it give way. If an odd node is lost at
+        that time, it may already have answered a caller, using the vote of a node that is now absent. Its rows must
+        then be kept.
         """
         others = [each for each in voters if each.name not in self.odd]
         able = [each for each in others if each.is_present and each.is_ready and not each.is_behind]

@@ -59,7 +59,7 @@ class Story:
                 await self.end_split()
 
     async def see_consequences(self) -> None:
-        """Wait for what the last payments must still bring about, besides their mails."""
+        """Wait for the remaining consequences of the last payments, other than their mails."""
 
     async def _see_release(self) -> None:
         await self.complete_release()
@@ -87,7 +87,8 @@ class Story:
         events = chance.sample(changes, chance.random() < 0.8 and bool(changes))
         events += chance.sample(mishaps, min(len(mishaps), chance.choice([0, 1, 1, 1, 2])))
         if self._alter in mishaps and not self._causes & DIFFERING and chance.random() < 0.12:
-            # This comes alone, because a node whose outcome nobody can dispute does not verify its checksums.
+            # A flipped bit is the round's only event. If other faults left no node to dispute the outcome, the damaged
+            # node would not verify its checksums.
             flips: list[Event] = [self._flip_bit, partial(self._in_an_outage, self._flip_bit)]
             events = [chance.choice(flips)]
         await self._among_faults(*events)
@@ -184,7 +185,8 @@ class Story:
         try:
             await self._callers.require_service()
         except Violation:
-            # One half may have applied the entry. The other half then says that the setting must be removed.
+            # Half of the nodes may have applied the entry already. The other half then stalls, and asks for
+            # ``skip_entries`` to be removed.
             stalls = [node.status.stalled for node in self._fleet.nodes.values()]
             if 2 * sum("remove it if others have applied it" in each for each in stalls) != len(self._fleet.names):
                 raise
@@ -225,7 +227,7 @@ class Story:
         # A machine does not signal the end of a batch, and polling is free on virtual time.
         while not (fleet.is_up(name) and _is_idle(machine := fleet.machines[name])):  # noqa: ASYNC110 - it has no event
             await asyncio.sleep(TICK_S / 10)
-        try:  # Otherwise SQLite would read the page from the WAL, or from its cache.
+        try:  # Empty the WAL and the cache, so that SQLite reads the page from the file.
             machine._database.empty_wal()
         except StorageError:  # The node is giving out a copy.
             return

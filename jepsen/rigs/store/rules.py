@@ -39,7 +39,10 @@ def check_state(files: Mapping[str, Contents], applied: Answers, *, on_leader: b
 def check_migration(
     contents: Contents, applied: Answers, migrated_at: set[int], *, on_leader: bool = False
 ) -> Iterator[str]:
-    """``migrated_at`` is from the nodes' logs. With ``on_leader``, it also has the runs that have not counted."""
+    """``migrated_at`` has the indexes at which nodes logged a migration.
+
+    With ``on_leader``, some runs were discarded.
+    """
     stored = [index for index, _, value, _ in contents["journal"] if value is None]
     if len(stored) != 1 or stored[0] not in migrated_at or (len(migrated_at) > 1 and not on_leader):
         yield f"the migration ran at {sorted(migrated_at)}, and the file records {stored}"

@@ -58,7 +58,7 @@ def stamp_of(context: ApplyContext) -> str:
 
 
 def apply(db: Connection, context: ApplyContext, command: Change) -> dict[str, Any]:
-    """It counts first, so that a failure has something to roll back."""
+    """Apply a change. The counter is updated first, so that a failure always has a write to roll back."""
     stamp = stamp_of(context)
     db.execute("UPDATE counter SET changes = changes + 1")
     [(price,)] = db.execute(f"SELECT {PRICE}", (command.value * UNITS[command.unit],))

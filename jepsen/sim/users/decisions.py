@@ -84,7 +84,7 @@ class Decisions:
     def _act_on_many(
         self, leader: SimNode, chosen: CommandRecord, operations: list[CommandRecord], cancels: float
     ) -> None:
-        """Send one request for the chosen command, and for up to three others that call for the same."""
+        """Send one request for the chosen command, and for up to three others that need the same action."""
         if (request := self._decide(leader, chosen, cancels)) is None:
             return
         others = (each for each in operations if each is not chosen and self._decide(leader, each, cancels) == request)

@@ -33,7 +33,7 @@ class HeldCommands:
             drop_outdated(self._heaps[command.effect], self._added, self._forget_if_ended)
 
     def _forget_if_ended(self, item: tuple[int, int]) -> bool:
-        """A held command can be cancelled or expire. If this returns True, the caller must remove the heap's item."""
+        """Forget the command if it has ended, for example by expiring. On True, the caller must remove ``item``."""
         if has_ended := self._commands[item[1]].state not in _WAITING:
             del self._commands[item[1]]
         return has_ended

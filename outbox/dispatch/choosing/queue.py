@@ -523,12 +523,15 @@ class DispatchQueue:
 
 
 def _is_still_in(lane: deque[CommandRecord], redriven: CommandRecord) -> bool:
-    """Whether the command is at its old place. The search ends there, or many redrives would take quadratic time."""
+    """Whether a redriven command is still queued at its old position in the lane.
+
+    The search stops once it has passed that position. Otherwise many redrives would take quadratic time.
+    """
     new = redriven.lane_position
     placings = (row.index for row in redriven.rows if row.state == _COMMITTED and row.index < new)
     old_at_most = max(placings, default=new) if len(redriven.rows) < HISTORY_ROWS_MAX else new
     for each in lane:
-        # A command with a later position than ``new`` may be at its own old place too.
+        # A position above ``new`` does not end the search: that command may be redriven and still at its old place too.
         if each is redriven or old_at_most < each.lane_position < new:
             return each is redriven
     return False

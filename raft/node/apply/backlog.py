@@ -118,7 +118,7 @@ class ApplyBacklog:
             self._loop.soon(self._advance_later)
 
     def _has_work(self) -> bool:
-        """A machine that is being rebuilt stages entries again that are already applied."""
+        """Whether entries wait to be applied or staged. A machine that is being rebuilt stages old entries again."""
         applied, staging = self._applier.last_applied, self._staging
         return (applied if staging is None else min(applied, staging.staged_index)) < self._limit()
 
@@ -169,9 +169,10 @@ class ApplyBacklog:
             self._take(self._applied_label(), True)
 
     def _copy_is_blocked(self) -> bool:
-        """Whether the next entry waits for a verdict that cannot commit before a follower has its copy.
+        """Whether the due snapshot would deadlock.
 
-        The copy then ends before that entry.
+        The snapshot waits for the next entry, that entry waits for a verdict, and the verdict cannot commit until a
+        follower has the snapshot. The caller then takes the snapshot before that entry.
         """
         raft, staging = self._raft, self._staging
         if staging is None or not raft.commit_needs_copy:

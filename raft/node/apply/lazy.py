@@ -25,7 +25,10 @@ class LazyApply:
         self._read_until, self._busy_entries = 0, BUSY_ENTRIES
 
     def expect_batches(self) -> None:
-        """Each entry holds the work of many callers, so even a heavy load commits them one by one."""
+        """Start collecting even if only one entry is committed at a time.
+
+        This is for a ``Log``, whose entries each hold many appends, so that even a heavy load commits few entries.
+        """
         self._busy_entries = 1
 
     def note_read(self, now: int) -> None:

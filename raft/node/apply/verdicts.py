@@ -27,7 +27,8 @@ class Admitted(Struct, frozen=True, tag="admitted", omit_defaults=True):
     votes: bool
     """Whether later entries are applied only once their outcome is settled."""
     on_leader: bool = False
-    """Whether only the leader runs the program. A later entry is void unless it has the form that fits this."""
+    """Whether only the leader runs the program. Later proposals must be ``Recorded`` entries if this is true, and plain
+    entries if it is false. An entry of the other form is void."""
 
 
 class Settled(Struct, frozen=True, tag="settled"):
@@ -39,7 +40,8 @@ class Settled(Struct, frozen=True, tag="settled"):
     build: str
     """The program that has computed the marks."""
     firm: bool
-    """Whether a majority without unconfirmed copies has computed them."""
+    """Whether a majority has computed these marks, not counting nodes whose state is a copy that no scan has
+    checked."""
 
 
 class Abandoned(Struct, frozen=True, tag="abandoned", omit_defaults=True):
@@ -112,10 +114,10 @@ class MachineRecord(Struct, frozen=True, omit_defaults=True):
     pass_ns: int = 0
     """With ``pass_index``, the entry at which the latest pass began."""
     compared_index: int = 0
-    """A scan has confirmed the copies from before this index."""
+    """A copy of the state that a node took before this index has been confirmed by a scan."""
     shrink_index: int = 0
     switch_index: int = 0
-    """The entry that has last changed ``on_leader``. The first ``Admitted`` does not count."""
+    """The index of the entry that last changed ``on_leader``. The first ``Admitted`` does not count as a change."""
 
     @property
     def on_leader(self) -> bool:

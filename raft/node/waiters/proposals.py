@@ -15,7 +15,7 @@ from ...core.entry import Entry
 
 
 class Void(bytes):
-    """The empty result of an entry that is committed and does not count, so that its proposal may be made again."""
+    """The empty result of an entry that was committed but had no effect, so that its proposal can be made again."""
 
 
 class ProposalSink(Protocol):

@@ -18,7 +18,7 @@ _NUMBERS = {
     "number": (re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?"), "a plain number such as -1250.5"),
     "integer": (re.compile(r"-?(0|[1-9][0-9]*)"), "a whole number such as -1250"),
 }
-"""For each form of a field that takes only numbers, the JSON that it accepts and how an error describes that."""
+"""For ``{name:number}`` and ``{name:integer}``: the pattern that a value must match, and its description for errors."""
 _FORMS = ("", "json", "raw", "date", *_NUMBERS)
 
 

@@ -55,7 +55,7 @@ SLOT_WAIT_S = 5.0
 """How long the ledger's own work waits for a slot. It ends before the leader's timeout, which would mean an outage."""
 
 DISCARDS_MAX = 8
-"""How many connections to a server that was left one call discards. A pooler may hide others."""
+"""After a failover, one call discards at most this many connections to the old server. A pooler may have more."""
 
 _CHECK_DATABASE = "check the database; commands wait"
 _GRANT = (

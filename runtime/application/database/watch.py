@@ -3,8 +3,9 @@
 A connection is given up only if another server has answered, or if its own call has timed out. Slowness alone proves
 nothing, because a sound connection may be waiting in a pooler's queue.
 
-Once another server has answered, a connection that names the former one is given up at once. A silent one cannot say
-where it leads. It is *stale* if it has received nothing since before that answer, so a new connection is never stale.
+Once a new server has answered, a connection that is known to lead to the old server is given up at once. If a
+connection has not answered yet, its server is unknown. It is *stale* if it has received nothing since the new server
+answered. A connection that was opened after that is therefore never stale.
 
 A thread in libpq cannot be interrupted, and TCP waits for many minutes. So the connection's socket is shut down. Its
 driver then fails as if the server had disconnected, and every pool knows how to replace such a connection.
@@ -30,7 +31,7 @@ OVERDUE_S = 3.0
 STALE_S = 0.5
 """How long a stale connection has to answer. A pooler may have led it to the new server."""
 MOVED_S = 600.0
-"""For how long after a move stale connections are looked for, which costs each transaction a thread."""
+"""How long after a failover each transaction is checked for a stale connection. Each check needs a timer thread."""
 
 _LAST_DATA_RECEIVED = struct.Struct("52xI")
 """The field ``tcpi_last_data_recv`` of Linux's ``struct tcp_info``, in milliseconds."""
@@ -44,14 +45,14 @@ class Watches:
         self.left = ""
         """A server that has lost the database's address."""
         self._moved_at = -math.inf
-        """When this process learned that a server which it had used has lost the address."""
+        """When this process learned that the database's address no longer leads to a server that it has used."""
         self._used: set[str] = set()
         self._open: set[Watch] = set()
 
     def leave(self, server: str) -> None:
         """Abort the transactions that are on ``server``, or may be. Later ones give up their connection themselves."""
         known, self.left = self.left, server
-        # A worker is also told of a move that took place before it started.
+        # A worker is also told of failovers from before its start. It has no connection to such a server.
         if server and server != known and server in self._used:
             self._moved_at = time.monotonic()
             for each in self._open.copy():
@@ -166,7 +167,10 @@ def _shut_down(connection: socket.socket) -> None:
 
 
 def _last_received_at(connection: socket.socket) -> float:
-    """The monotonic time of the last data. Only TCP on Linux tells it, and any other socket counts as just heard."""
+    """The monotonic time at which the socket last received data.
+
+    Only TCP sockets on Linux report this. For any other socket, this returns the current time.
+    """
     silent_ms = 0
     if sys.platform == "linux":
         with suppress(OSError):

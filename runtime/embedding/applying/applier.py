@@ -239,7 +239,8 @@ class ProposalApplier(Generic[C, R]):
             return encode_result(ApplyResult(Status.EXPIRED, entry.index, entry.term, False, b"", reason))
         status, result, reason_or_ids = self._apply(entry, envelope, recalled)
         record = Remembered(operation_id, digest, entry.index, entry.term, entry.time_ns, status, result, reason_or_ids)
-        # If only the replay has failed, the fault may be the leader's, and the next one can do better.
+        # A proposal that worked on the leader and failed only in its replay is not remembered. The fault may be that
+        # leader's, so a retry may work under the next one.
         if recorded is None or status != Status.ABANDONED or recorded.status == status:
             self.ids.remember(record, envelope.retention, keeps_ids=self.orders.rules > 0)
         return encode_result(ApplyResult(status, entry.index, entry.term, False, result, reason_or_ids))
@@ -259,9 +260,10 @@ class ProposalApplier(Generic[C, R]):
         return self.ids.find(name) is None and not (self.ids.forgotten_ns and self._has_expired(envelope))
 
     def _is_void(self, entry: Entry, envelope: Envelope) -> bool:
-        """What the leader has recorded counts only in its term, and only on the state that its trial has seen.
+        """A recorded entry counts only in its own term, and only on the state that its trial has seen.
 
-        That covers a deposed leader, an earlier entry that was abandoned, and an id that has expired since the trial.
+        That voids the entries of a deposed leader, those behind an abandoned entry, and those whose id has expired
+        since the trial.
         """
         if (recorded := self._recorded) is None or not self.orders.on_leader:
             return True
@@ -331,7 +333,7 @@ class ProposalApplier(Generic[C, R]):
         if orders.rules > RULES_VERSION:
             reason = f"entry {entry.index} needs version {orders.rules} of the rules for apply; upgrade fencepost"
             raise CannotApply(reason, entry.index, reason, version=version, is_clean=True, copy_helps=False)
-        # Without a recorded entry, all later ones would be void.
+        # ``skip_entries`` does not skip a recorded entry, because every later one rests on it and would become void.
         if (
             orders.rules
             and entry.index in self.skip_entries
@@ -386,7 +388,9 @@ class ProposalApplier(Generic[C, R]):
         context = ApplyContext(entry.index, entry.term, entry.time_ns, version)
         if self.orders.rules < RULES_VERSION:  # Any other context, such as a test's, has the newest rules.
             context.__dict__["rules"] = self.orders.rules
-        if self.orders.on_leader:  # In a trial, the index may become that of another proposal's entry.
+        # A trial only guesses the entry's index, and another proposal may get that index. The time keeps the default
+        # ids of their commands apart.
+        if self.orders.on_leader:
             context.__dict__["origin"] = f"proposal-{entry.index}-{entry.time_ns:x}"
         return context
 
@@ -433,7 +437,8 @@ class ProposalApplier(Generic[C, R]):
             name_entry(error, f"at entry {entry.index}")
             raise
         except Exception as error:
-            if shortage_behind(error):  # Even an import needs a file. Other nodes may well apply the entry.
+            # A lack of file descriptors, which even an ``import`` can meet, is this node's trouble and not the entry's.
+            if shortage_behind(error):
                 raise
             if self.rejects and isinstance(error, ProposalRejected):
                 return REJECTED, b"", rejection_text(error)
@@ -460,7 +465,8 @@ class ProposalApplier(Generic[C, R]):
     def _replay(self, entry: Entry, recorded: Recorded, version: int = 0) -> Executed:
         """Do what the leader has recorded, without the program. ``version`` is that of a migration."""
         index, executed = entry.index, (recorded.status, recorded.result, recorded.reason)
-        if recorded.status == Status.ABANDONED:  # The verdict makes it a finding, as if it had raised on every node.
+        # The program has raised on the leader. Every node now fails on the entry, so the usual verdict abandons it.
+        if recorded.status == Status.ABANDONED:
             reason = f"entry {index} has failed on the leader ({recorded.reason})"
             raise CannotApply(reason, index, recorded.reason, version=version, is_clean=True)
         if recorded.status == REJECTED:

@@ -45,14 +45,14 @@ class Batch:
     contradicted: int = 0
     """An abandoned entry that the machine's files have applied."""
     left_out: list[int] = field(default_factory=list)
-    """The entries that the machine's files had passed without applying them, before this node was restarted."""
+    """The entries that the machine's files show as passed but not applied. A replay after a restart finds them."""
     is_edited: bool = False
     """Whether another program may have written to the machine's files since the previous batch."""
     digest: bytes | None = None
     failure: CannotApply | None = None
     """Why the next entry could not be applied."""
     lost_to: Exception | None = None
-    """The error if a file could not be opened. That says nothing about any entry, so the batch is applied again."""
+    """The error, if a lack of file descriptors has ended the batch. No entry is to blame, so the batch is repeated."""
 
 
 def run_batch(

@@ -130,9 +130,10 @@ class _Ending(msgspec.Struct):
 
 
 def _origin_of(outbox: OutboxState, attempt: Attempt) -> str:
-    """A follow-up for the machine has a new id whenever its command ends, also after a restore or a redo.
+    """The text from which an ending's commands get their default ids. It must survive a restore or a redo.
 
-    A command that is redriven and fails once more has a new ending, so those are counted.
+    The follow-up's own id does not. A command that is redriven and fails again has a new ending, so failures are
+    counted.
     """
     if _is_timer(attempt):
         return "timer-" + hashlib.blake2b(attempt.operation_id.encode(), digest_size=16).hexdigest()

@@ -15,7 +15,7 @@ from .batches import BATCH_RESULT_BYTES
 _LOG = get_logger("fencepost.embedding")
 
 TOO_LARGE = "its entry is too large"
-"""How the reason begins if a proposal is refused for that."""
+"""The reason for refusing a proposal begins with these words if its recorded entry would not fit in the log."""
 
 
 class Trial(NamedTuple):
@@ -30,16 +30,16 @@ class Trial(NamedTuple):
 
     @property
     def migration(self) -> int:
-        """The version to which the first proposal leads, or 0. A migration has a trial of its own."""
+        """If the first proposal is a migration, the version to which it leads, and otherwise 0."""
         return decode_version(self.proposals[0]) or 0
 
 
 class Tried(NamedTuple):
     entries: Sequence[bytes] = ()
-    """One for each of the first proposals. The others need another trial."""
+    """The recorded entries, in the order of the proposals. Any proposals that are left over need another trial."""
     is_edited: bool = False
     lost_to: Exception | None = None
-    """These two are as in ``Batch``."""
+    """``is_edited`` and ``lost_to`` mean the same as in ``Batch``."""
 
 
 def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial) -> list[bytes]:
@@ -66,7 +66,8 @@ def run_trial(applier: ProposalApplier[Any, Any], machine: Engine, trial: Trial)
             else:
                 data = encode_recorded(Recorded(*head, status, b"", reason, b"", ()))
             if len(data) > trial.entry_bytes_max:
-                # Only the end of the trial undoes what this proposal has written, so no other may follow it.
+                # This proposal is refused, but its rows stay until the trial is rolled back. So the trial ends here,
+                # before another proposal can see them.
                 data, goes_on = encode_recorded(_too_large(head, len(data), trial)), False
             entries.append(data)
             size += len(data)

@@ -84,7 +84,7 @@ class Clearance(Protocol):
         """Whether a verdict will take the node past this entry."""
 
     def may_copy(self, *, is_edited: bool) -> bool:
-        """Whether the state that was just captured may leave this node. ``is_edited`` is what that has noticed."""
+        """Whether the captured state may be sent away. ``is_edited`` says that another program has written to it."""
 
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None: ...
 
@@ -179,7 +179,7 @@ class MachineHost(Protocol):
     def apply(self, job: Job, done: Callable[[Batch], None]) -> None: ...
 
     def verify(self, ends: Callable[[], bool], done: Callable[[None], None]) -> None:
-        """Verify the checksums of the machine's files, if it has any, until ``ends``. ``damage`` has the result."""
+        """Verify the checksums of the machine's files, and set ``damage`` if one is wrong. Stop if ``ends()``."""
 
     def try_out(self, trial: Trial, done: Callable[[Tried], None]) -> None: ...
 

@@ -65,7 +65,8 @@ class ProposalGuard:
             return True
         if raft.role is not Role.LEADER:
             return True
-        if self.hands_over():  # Plain bytes too, because a client sends those until it is told of a machine.
+        # Hand over even for a proposal of plain bytes, because a client sends those until it has learned of a machine.
+        if self.hands_over():
             return False
         entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.
         if decode_envelope(proposal_in(entry)) is not None and not self._majority_has_machine():

@@ -49,7 +49,7 @@ class Staging(LoopObserver):
         self.next_scan: tuple[int, tuple[str, bytes] | None] = (0, None)
         """The last scan that this node has made, and where the next one would begin."""
         self.trial: Trial | None = None
-        """The trial that keeps the machine busy, since ``trial_began``."""
+        """The trial that the machine is running, if any. ``trial_began`` is the time of its start."""
         self.trial_began = 0
         self.measures = MachineMeasures()
         self._recent_ns = self._recent_entries = 0.0
@@ -63,7 +63,7 @@ class Staging(LoopObserver):
         """Counts the snapshots that have replaced the state. Each makes the results of earlier jobs obsolete."""
         self._loading = self._lack = self._given_way = ""
         self._starved = ""
-        """Why a batch was lost, while it waits for file descriptors."""
+        """While a batch waits for file descriptors, the description of that shortage."""
         self._is_tainted = False
         """Whether the state may hold a part of the entry that failed."""
         self._wanted = 0
@@ -213,7 +213,7 @@ class Staging(LoopObserver):
         self.host.try_out(trial, tried)
 
     def _starve(self, error: Exception) -> None:
-        """The state may hold a part of the batch. It is rebuilt once files can be opened, and is busy until then."""
+        """A batch has run out of file descriptors, and may be half applied. Rebuild the state once some are free."""
         loop, installs = self._loop, self._installs
 
         def look() -> None:
@@ -355,7 +355,8 @@ class Staging(LoopObserver):
         if not lack:
             self._clearance.installed(is_copy=is_copy, had_given_way=was_wrong)
             if (stored := self.host.stored).index > self._loop.raft.commit_index:
-                # Files can be copied only at their own position, so the replay must get there without a quorum.
+                # What the files hold is committed. Tell Raft so, because this node can give a copy only once it has
+                # applied the log that far, and there may be no quorum until it has given one.
                 self._loop.feed(KnownCommitted(self._loop.now(), stored.index, stored.term))
         self._replaced(lack)
         self.wake()

@@ -118,7 +118,7 @@ class Log(SqliteMachine[Change, Any], LogClient[T]):
         return await self._started.answer(request, request.limit_s)
 
     def _check_record(self, data: bytes) -> None:
-        """A client may have another type of record. One that does not fit would stop every follower."""
+        """Refuse a record that the log's codec cannot decode, because it would stop every reader of the log."""
         try:
             self._codec.decode(data)
         except Exception as error:  # A custom codec may raise anything.

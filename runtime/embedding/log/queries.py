@@ -11,7 +11,7 @@ from ....base.errors import StorageCorrupt
 from .tables import STEP_BYTES, STEP_RECORDS, head_of, records_from, time_of
 
 _RECORD_BYTES = 25
-"""What a record takes on a page besides its data."""
+"""The size of a record in a reply, without its data."""
 
 
 class Limits(NamedTuple):
@@ -28,7 +28,7 @@ def empty_page_of(request: ReadRecords, db: Connection) -> RecordPage:
 
 
 def records_of(page: RecordPage, limit: int, size_max: int | None, db: Connection) -> list[StoredRecord] | None:
-    """The records that belong on an empty page. None if this view, which is a later one, no longer has them."""
+    """Read the records of the range that ``page`` names. Returns None if a truncation has removed them meanwhile."""
     head, records, size = head_of(db), list[StoredRecord](), 0
     if page.start < head.first or head.last < page.last:
         return None

@@ -37,7 +37,10 @@ _LOG = get_logger("fencepost.embedding")
 PAGES_AT_ONCE = 32
 """Only this many pages are read at a time, so that many followers cannot fill the node's memory."""
 AWAITED_BYTES = 4 << 10
-"""A follower may have frozen while it waited. It is sent no more than this, and asks again for the rest."""
+"""The limit for a reply to a reader that has waited for new records.
+
+That reader may have frozen meanwhile, and a large reply would then stay in memory. It asks again for the rest.
+"""
 LIMITS_EVERY_S = 1.0
 
 
@@ -102,7 +105,7 @@ class LogService:
             size_max = AWAITED_BYTES
             try:
                 async with asyncio.timeout_at(waits_until):
-                    # The position moves when an entry is staged. The next read then waits until that is applied.
+                    # ``stored`` changes as soon as an entry is staged. The next read waits until it is also applied.
                     while self._host.stored == seen and not watch.ended:
                         await watch.entries_applied()
             except TimeoutError:
@@ -111,7 +114,10 @@ class LogService:
     async def _records_of(
         self, page: RecordPage, limit: int, size_max: int | None, deadline: float
     ) -> list[StoredRecord] | None:
-        """Records never change, so they need no second confirmation. So no reader holds its turn in an outage."""
+        """Read a page's records without asking a quorum again, because records never change.
+
+        So a reader does not occupy one of the ``PAGES_AT_ONCE`` places while there is no quorum.
+        """
         try:
             async with asyncio.timeout_at(deadline), self._pages:
                 query = partial(records_of, page, limit, size_max)

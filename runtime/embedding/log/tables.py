@@ -27,7 +27,7 @@ INSERT INTO head VALUES (1, 0, 0, 0)
 CHUNK_BYTES = 32 << 10
 """The records of a proposal share rows, which is ten times cheaper than a row each. A row ends at about this size."""
 IDS_KEPT = 1_000_000
-"""An id outlives its records while it is among this many newest ones, so that a quick truncation breaks no retry."""
+"""So many of the newest ids are kept even if their records are truncated, so that a retry is still recognised."""
 CURSORS_MAX = 10_000
 STEP_RECORDS, STEP_BYTES = 2000, 4 << 20
 """One proposal deletes no more than this, because appends wait for it."""
@@ -61,7 +61,7 @@ Change = Appends | Truncate | SetCursor
 
 
 class Position(Struct):
-    """The first offset after a truncation, or the offset of a cursor. ``last`` is that of the log."""
+    """``offset`` is a cursor's offset, or the first one left by a truncation. ``last`` is the log's last offset."""
 
     offset: int | None
     last: int
@@ -150,7 +150,7 @@ def _known_ids(db: Connection, ids: list[str]) -> dict[str, tuple[int, bytes]]:
     known = {}
     for at in range(0, len(ids), _IDS_AT_ONCE):
         some = ids[at : at + _IDS_AT_ONCE]
-        # The list is filled up, because SQLite would have to compile a statement for each length.
+        # The ids are padded with NULL to one length, so that SQLite compiles only one statement.
         for name, offset, digest in db.execute(_KNOWN_IDS, some + [None] * (_IDS_AT_ONCE - len(some))).fetchall():
             known[name] = offset, digest
     return known
@@ -158,7 +158,8 @@ def _known_ids(db: Connection, ids: list[str]) -> dict[str, tuple[int, bytes]]:
 
 def _truncate(db: Connection, before: int) -> Position:
     first, last, _, time_ns = head_of(db)
-    # Stopping at the end would not do. A retry could then delete records that were appended after the first try.
+    # An offset beyond the end is refused, and not taken to mean everything. Otherwise a retry could delete records that
+    # were appended after the first try.
     if before > last + 1:
         raise ProposalRejected(f"nothing was truncated, because the log ends at offset {last}, not at {before - 1}")
     size = 0

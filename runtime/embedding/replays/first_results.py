@@ -48,7 +48,7 @@ class FirstResults:
         self.difference: ChangedResult | None = None
 
     def open(self, snapshot_index: int, stored_index: int) -> None:
-        """The state already includes the entries up to these indexes. A later difference is looked for again."""
+        """Read the file. A stored difference is kept only if the coming replay will not reach its entry again."""
         for last, body, record in self._records():
             self._size, self._through = self._size + len(record), last or self._through
             if not last and (found := _decode_difference(body)).entry <= max(snapshot_index, stored_index):
@@ -65,7 +65,7 @@ class FirstResults:
             self._through = rows[-1][0]
 
     def _look_for_difference(self, rows: list[Row]) -> None:
-        """Only the first one counts, because the later ones may merely follow from it."""
+        """Note the first result that differs. Later differences may merely follow from that one."""
         for row in () if self.difference else rows:
             while self._row[0] < row[0]:
                 self._row = next(self._unread, (self._through + 1, 0, b""))
@@ -92,7 +92,8 @@ class FirstResults:
                     size += write_fully(file, size, [bytes(block)])
                     block.clear()
             size += write_fully(file, size, [bytes(block)]) if block else 0
-            if self.difference:  # No replay will find it again once a snapshot covers it.
+            # A difference must survive a crash, because no replay can find it again once a snapshot covers its entry.
+            if self.difference:
                 file.sync()
             self._disk.rename(temporary, self._path)
         finally:
@@ -102,7 +103,7 @@ class FirstResults:
         self._row = (0, 0, b"")
 
     def forget(self) -> None:
-        """End the difference. The recorded results go too, or the next replay would find it again."""
+        """Forget the difference and the recorded results. With those results, the next replay would find it again."""
         self.close()
         self.difference, self._size, self._through = None, 0, 0
         with suppress(FileNotFoundError):

@@ -24,7 +24,8 @@ def change_between(first: bytes, again: bytes, codec: Codec[Any]) -> str:
     if not first or not again:  # A migration has no outcome.
         return ""
     old, new = decode_result(first), decode_result(again)
-    if new.status in (Status.INVALID, Status.ABANDONED):  # An operator or the log has decided that, and it is logged.
+    # This is no change of logic. The entry was skipped or refused by a decision that is logged elsewhere.
+    if new.status in (Status.INVALID, Status.ABANDONED):
         return ""
     if _fate(old) != _fate(new):
         return f"was {_fate(old)}, and is now {_fate(new)}"
@@ -45,7 +46,8 @@ def _fate(outcome: ApplyResult) -> str:
 def _say_the_same(old: bytes, new: bytes, codec: Codec[Any]) -> bool:
     try:
         value = codec.decode(new)
-        if isinstance(codec, MsgpackCodec):  # The new type might refuse the old result, or fill in its defaults.
+        # Compare the plain values, because the new result type might refuse the old result or add defaults to it.
+        if isinstance(codec, MsgpackCodec):
             one, other = msgspec.msgpack.decode(old), msgspec.msgpack.decode(new)
         else:
             one, other = (msgspec.to_builtins(each, enc_hook=vars) for each in (codec.decode(old), value))

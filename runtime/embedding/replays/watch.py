@@ -40,12 +40,12 @@ class ReplayWatch(LoopObserver):
         self._trimmed_to = loop.raft.stored_snapshot_index
         self._is_pausing = self._has_failed = False
         self._reported_at = 0
-        """The log's end when a leader could first learn of the difference. An earlier dismissal did not mean it."""
+        """The log's last index when the difference was first reported. Only a later dismissal ends it."""
         self.difference: ChangedResult | None = None
         staging.opened.add_done_callback(self._open)
 
     def _open(self, _: object) -> None:
-        """The node does not run before the machine is open, so this precedes all results."""
+        """Open the file. The node applies nothing until its machine is open, so no result can arrive before this."""
         if not self._loop.stopped:
             self._run(partial(self._file.open, self._trimmed_to, self._staging.host.stored.index))
 
@@ -57,7 +57,7 @@ class ReplayWatch(LoopObserver):
             self._record_and_pause()
 
     def restored(self, snapshot: Snapshot) -> None:
-        """The state is now another node's, which reports on it by itself."""
+        """A copy has replaced the state, so the recorded results and any difference no longer describe this node."""
         self._forget()
 
     def before_turn_ends(self, now: int) -> None:

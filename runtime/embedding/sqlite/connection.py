@@ -47,7 +47,7 @@ class Savepoint(NamedTuple):
     enqueued: int = 0
     """How many commands it had enqueued."""
     recorded: int = 0
-    """How many of its statements were recorded."""
+    """How many statements a trial had recorded for the proposal."""
 
 
 def _fetching(fetch: Callable[..., Any]) -> Any:

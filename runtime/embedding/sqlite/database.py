@@ -122,11 +122,11 @@ class Database:
         fdatasync(self._wal)
 
     def place_temporary_files(self) -> None:
-        """Call this regularly, because the database can outgrow their directory."""
+        """Choose the directory for SQLite's temporary files. Call this regularly, because the database grows."""
         TEMPORARY.claim(self.writer, self._path.parent, self.space.sizes()[0])
 
     def notice_edit(self) -> bool:
-        """Whether another program may have written since the last call. Unusable checksums suggest that too."""
+        """Whether another program may have written to the file since the last call, or its checksums were unusable."""
         before, self._data_version = self._data_version, self._read_data_version()
         return before != self._data_version
 

@@ -15,7 +15,7 @@ from .keys import ROWS_NAMED_MAX, Key, keys_of, matching
 from .tables import INTERNAL, KeyPart, quoted
 
 NOTED_COLUMNS_MAX = 8
-"""A wider key is left to the counter."""
+"""A key with more columns gets no triggers. Only SQLite's counter shows that it is violated."""
 
 _DOUBTS = f"{OWN_PREFIX}_doubts"
 _VALUES = [f"v{number}" for number in range(NOTED_COLUMNS_MAX)]
@@ -29,11 +29,11 @@ class Deferred:
     def __init__(self, db: Connection) -> None:
         self._db, self._counter = db, Counter(db)
         self.has_keys = False
-        """Whether this connection has ever met a deferred key. A rollback can bring one back."""
+        """Whether this connection has ever seen a deferred key. It stays true, because a rollback can undo a DROP."""
         self.lost_count = False
-        """Whether the counter may have forgotten a violation of this proposal."""
+        """Whether SQLite's counter may have been cleared while this proposal had a violation."""
         self._searches: dict[int, tuple[Key, str]] = {}
-        """The query for each kind of note, by its hash. So it holds whatever is rolled back."""
+        """The queries that check the noted rows. Each is stored under its hash, which stays valid after a rollback."""
         db.own(f"CREATE TEMP TABLE {_DOUBTS} (search, {', '.join(_VALUES)})")
 
     def guard(self) -> None:
@@ -51,13 +51,14 @@ class Deferred:
                     sql = f"AFTER {event} ON main.{table} BEGIN INSERT INTO {_DOUBTS} VALUES ({values}); END"
                     wanted[f"{_TRIGGERS}{_hash(sql)}"] = sql
         for name, sql in db.own(_EXISTING).fetchall():
-            if sql == f"CREATE TRIGGER {name} {wanted.get(name)}":  # ALTER TABLE edits triggers.
+            # The text is compared too, because ALTER TABLE rewrites triggers.
+            if sql == f"CREATE TRIGGER {name} {wanted.get(name)}":
                 del wanted[name]
             else:
                 db.own(f"DROP TRIGGER temp.{name}")
         for name, sql in wanted.items():
             db.own(f"CREATE TEMP TRIGGER {name} {sql}")
-        if self.has_keys:  # The other searches do not fit the schema any more.
+        if self.has_keys:  # Drop the notes about keys that the schema no longer has.
             db.own(f"DELETE FROM temp.{_DOUBTS} WHERE search NOT IN ({', '.join(map(str, numbers))})")
 
     def unguard(self) -> None:
@@ -65,7 +66,7 @@ class Deferred:
             self._db.own(f"DROP TRIGGER temp.{name}")
 
     def before_sparing(self) -> None:
-        """Some versions of SQLite clear the counter when ``dropping.sparing`` ends."""
+        """Call this before ``dropping.sparing``, at whose end some versions of SQLite clear the counter."""
         self.lost_count |= not self._counter.is_zero()
 
     def forget(self) -> None:
@@ -94,7 +95,10 @@ def _hash(sql: str) -> int:
 
 
 def _notes(key: Key) -> Iterator[tuple[str, tuple[str, str], list[str], str]]:
-    """For each end of a key: its table, the events, the values to note, and how those find the rows in doubt."""
+    """Describe the triggers for a key's child table and parent table.
+
+    Each item has the table, its events, the values to note, and the condition that finds the children to check.
+    """
 
     def found_by(parts: tuple[KeyPart, ...]) -> str:
         return matching("c", parts, [f"d.{value}" for value in _VALUES[: len(parts)]])

@@ -78,7 +78,7 @@ class Inspector:
                 self._scrub_at = self._sums.scrub(self._scrub_at, SCRUB_BYTES)
 
     def verify(self, ends: Callable[[], bool]) -> None:
-        """Verify the whole file, unless ``ends`` says otherwise."""
+        """Verify the checksums of the whole file, but stop early once ``ends()`` is true."""
         for _ in range(os.path.getsize(self._path) // SCRUB_BYTES + 2):
             if not ends():
                 self.scrub(begins=True)

@@ -22,7 +22,7 @@ _TABLE = f"{_TABLES} AND name = ? COLLATE NOCASE{INTERNAL}"
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """Its SQL calls the child table ``c``."""
+    """One foreign key. In the SQL that its properties give, the child table has the alias ``c``."""
 
     child: str
     columns: tuple[str, ...]
@@ -30,10 +30,10 @@ class Key:
     targets: tuple[KeyPart, ...]
     """The parent's columns. There are none if that table or one of them is missing."""
     is_indexed: bool
-    """Whether they are unique. Otherwise SQLite refuses to write either table, but a migration may."""
+    """Whether the parent's columns are unique. If not, SQLite refuses writes to both tables while keys are enforced."""
     is_deferred: bool
     identity: tuple[KeyPart, ...]
-    """What finds a row of the child."""
+    """The rowid or primary key that identifies a row of the child table."""
 
     def __str__(self) -> str:
         return f"{self.child} ({', '.join(self.columns)}) REFERENCES {self.parent}"
@@ -94,8 +94,8 @@ def _targets(db: Connection, parent: str, named: Sequence[str | None]) -> tuple[
     names = primary if is_primary else [spelled[name] for name in map(folded, named) if name in spelled]
     if len(names) != len(named):
         return (), False
-    # A key that names its columns uses their own collations, which only an index can tell. If several indexes have
-    # these columns, the comparison is left to find out.
+    # SQLite compares with the collations of the parent's columns, and only an index reveals those. If several indexes
+    # have these columns, no collation is named, and SQLite picks the column's own.
     collations = []
     for _, index, is_unique, origin, is_partial in _pragma(db, "index_list", parent):
         parts = {part[2]: part[4] for part in _pragma(db, "index_xinfo", index) if part[5]}

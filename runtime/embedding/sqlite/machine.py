@@ -192,7 +192,7 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
         return bookmarks
 
     def _read_own_tables(self, path: Path) -> tuple[list[bytes], dict[int, list[bytes]], Pragmas]:
-        """The bookmarks, the fingerprints that each version may have, and the pragmas of the first."""
+        """Read the bookmarks, the accepted fingerprints of each version, and the pragmas of version 1."""
         db = Connection(path, "ro", on_connect=self._on_connect)
         try:
             bookmarks = [row[0] for row in db.own("SELECT bookmark FROM _fencepost_bookmarks ORDER BY log_index")]
@@ -204,7 +204,8 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
 
     def _fingerprint(self, version: int) -> bytes:
         step = self._steps[version - 1]
-        if not isinstance(step, str):  # A function of ours can say what it stands for.
+        # A migration from ``alembic_upgrade`` has a fingerprint. Other functions have none.
+        if not isinstance(step, str):
             return getattr(step, "_fingerprint", b"")
         return fingerprint_with(step, self._pragmas) if version == 1 else fingerprint(step)
 
@@ -215,7 +216,7 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
             database.writer.begin()
             for statement in OWN_TABLES:
                 database.writer.own(statement)
-            try:  # The schema knows no rules, and must make the file that earlier releases make.
+            try:  # The schema always runs with foreign keys on, so that it makes the same file as in earlier releases.
                 self._take_step(database.writer, context := ApplyContext(0, 0, 0), *self._step(1), keys_on=True)
             except sqlite3.Error as error:
                 raise ConfigurationError(f"the schema of {self} fails: {error}", next_step="correct it") from error
@@ -239,7 +240,8 @@ class SqliteMachine(DiskStateMachine[C, R], Engine):
         db, step = self._database.writer, self._step(context.version)
         has_choice = context.__dict__.get("rules", RULES_VERSION) >= 3 and db.pragmas["foreign_keys"]
         if has_choice and not db.is_recording:
-            # In this mode, released programs may rely on a cascade. So what works with keys on keeps its result.
+            # In the default mode, a migration for 0.7.0 may rely on a cascade. So it first runs with foreign keys on,
+            # and with them off only if that fails.
             earlier = len(context._enqueued() or ())
             try:
                 return self._migrate(context, *step, keys_on=True)

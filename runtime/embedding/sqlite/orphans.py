@@ -35,7 +35,8 @@ def refuse_new(db: Connection, touched: Collection[str], before: Before) -> None
             if name in old_keys:
                 _refuse_beyond(db, key, _count(old, [old_keys[name]]))
                 continue
-            if moved is None:  # A key with new names may be any of those that have gone.
+            # The migration has added or renamed this key. It may have the orphans of any key that has disappeared.
+            if moved is None:
                 moved = _count(old, [old_keys[each] for each in old_keys if each not in keys])
             _refuse_beyond(db, key, moved)
 
@@ -60,7 +61,10 @@ def _refuse_beyond(db: Connection, key: Key, excused: _Orphans) -> None:
 
 
 def _orphans(db: Connection, key: Key) -> Iterator[tuple[tuple[bytes, ...], bytes]]:
-    """The values of each, and its words. A rebuild may change the order of columns, or turn 7 into 7.0 or '7'."""
+    """Yield each orphan's key values, and its description for an error.
+
+    The values are normalised, because a rebuild may reorder the columns, or turn 7 into 7.0 or '7'.
+    """
     plain = "CAST(CASE WHEN {0} = CAST({0} AS INTEGER) THEN CAST({0} AS INTEGER) ELSE {0} END AS BLOB)"
     values = ", ".join(plain.format(f"c.{quoted(column)}") for column in key.columns)
     for row, *found in db.own(f"SELECT {key.row}, {values} FROM {key.table} WHERE {key.is_violated}{INTERNAL}"):

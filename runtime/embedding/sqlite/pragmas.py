@@ -21,7 +21,7 @@ DEFAULTS: Pragmas = {
     "ignore_check_constraints": False,
 }
 LIKE = "case_sensitive_like"
-"""It replaces the function like(), and nothing restores that. It is also the only one that changes a query."""
+"""Setting this pragma replaces SQLite's like() for good. It is also the only pragma here that affects queries."""
 
 _WORDS = {**dict.fromkeys(("on", "true", "yes", "1"), True), **dict.fromkeys(("off", "false", "no", "0"), False)}
 _TABLE = f"{OWN_PREFIX}_pragmas"
@@ -54,17 +54,17 @@ def unusual(pragmas: Pragmas) -> Pragmas:
 
 
 def as_argument(pragmas: Pragmas) -> str:
-    """How a program states them."""
+    """The argument of ``SqliteMachine`` that states these pragmas, as text for a message."""
     return f"pragmas={unusual(pragmas)}".replace("'", '"')
 
 
 def as_statements(pragmas: Pragmas) -> str:
-    """The migration that changes them. As SQL, it is fingerprinted and recorded. So its text must never change."""
+    """The SQL of a migration that sets these pragmas. Never change its form, because its fingerprint is stored."""
     return "".join(f"PRAGMA {STATING}{name} = {value:d};" for name, value in sorted(pragmas.items()))
 
 
 def stated_by(statement: str) -> Pragmas:
-    """What one of those statements changes. It is empty for any other pragma."""
+    """The pragma that a statement from ``as_statements`` sets, with its value. Empty for any other statement."""
     name = pragma_of(statement)
     return parse({name.removeprefix(STATING): written_tokens(statement)[-1]}) if name.startswith(STATING) else {}
 

@@ -160,5 +160,6 @@ def _failure(what: str, error: Exception) -> Exception:
     if isinstance(error, ProposalRejected | MemoryError):
         return error
     failure = sqlite3.DataError(f"{what} raised {type(error).__name__}: {error}")
-    failure.__cause__ = shortage_behind(error)  # Then the proposal is applied again, and not rejected.
+    # If a lack of file descriptors is the cause, the proposal is applied again instead of being rejected.
+    failure.__cause__ = shortage_behind(error)
     return failure

@@ -32,11 +32,11 @@ class Script(msgspec.Struct, array_like=True, gc=False):
     """What a proposal or a migration has written. It is a stored format."""
 
     statements: list[tuple[str | int, Any, bool]]
-    """Each has its SQL, its values, and whether it failed. A number stands for the SQL at that place in the list."""
+    """Each item has the SQL, its values, and whether it failed. Repeated SQL is replaced by its first item's number."""
     written: int | None
     """The hash of the rows (``written.py``). None if a replay would count them in another way."""
     fingerprint: bytes = b""
-    """That of a migration's SQL."""
+    """For a migration, the fingerprint of its SQL."""
 
 
 class NotReplayed(Exception):
@@ -48,7 +48,7 @@ decode_script = msgspec.msgpack.Decoder(Script).decode
 
 
 class Recording:
-    """It stands in for the writer's ``run``, which every statement of the application passes."""
+    """Replaces ``Writer.run`` during a trial, and so sees every statement of the application."""
 
     def __init__(self, db: Writer, bytes_max: int, fingerprint: bytes) -> None:
         self._db, self._bytes_max, self._fingerprint = db, bytes_max, fingerprint
@@ -60,7 +60,7 @@ class Recording:
         self._virtual_tables = db.closed_tables = {name.lower() for (name,) in db.own(_VIRTUAL_TABLES).fetchall()}
 
     def take(self) -> bytes:
-        """Return the script of the latest loan, and begin the next one."""
+        """Return the script of the proposal that has just run, and begin an empty one."""
         places: dict[str, int] = {}
         statements = [
             (sql if (first := places.setdefault(sql, at)) == at else first, values, fails)
@@ -76,7 +76,7 @@ class Recording:
         db = self._db
         if not db.is_lent or not _writes(db.verb_of(sql), sql):
             return Connection.run(db, method, cursor, sql, parameters)
-        sql = str.__str__(sql)  # Only plain text can be encoded.
+        sql = str.__str__(sql)  # msgpack cannot encode a subclass of str.
         if self._running is not None:
             raise refused("writing in a function that a write has called", "a replay would write twice")
         if method is _EXECUTE:
@@ -110,12 +110,14 @@ class Recording:
             return
         self._running, (sql, values) = None, running
         self._has_hash &= not self._db.written.is_behind
-        if fails and not _can_be_stored(sql, values):  # SQLite cannot take it either, so it has not begun.
+        # SQLite cannot bind such values either, so the statement has changed nothing.
+        if fails and not _can_be_stored(sql, values):
             return
         self._statements.append((sql, encoded := msgspec.Raw(_encode(values)), fails))
         self._bytes += len(encoded)
         if self._bytes > self._bytes_max:
-            self._bytes = sum(len(each[1]) for each in self._statements)  # A savepoint may have undone some.
+            # Count again, because a rollback to a savepoint may have removed statements.
+            self._bytes = sum(len(each[1]) for each in self._statements)
         if self._bytes > self._bytes_max:
             why = "the log could not hold its values; divide it, or compute the rows in SQL"
             self._db.fault = refused(f"writing more than {self._bytes_max} bytes from Python at once", why)
@@ -123,7 +125,7 @@ class Recording:
 
 
 def _writes(verb: str, sql: str) -> bool:
-    if verb == "WITH":  # One that inserts has another verb.
+    if verb == "WITH":  # ``verb_of`` gives a WITH that inserts another verb, so only UPDATE and DELETE are left.
         return _MAY_WRITE.search(sql) is not None and (has_word(sql, "UPDATE") or has_word(sql, "DELETE"))
     return verb not in ("SELECT", "VALUES")
 
@@ -150,7 +152,7 @@ def _adapted(parameters: Any) -> Any:
 
 
 class _Named(dict[str, Any]):
-    """It collects only the values for which the statement asks."""
+    """Adapts a named parameter when SQLite asks for it, so that unused ones are not recorded."""
 
     def __init__(self, given: dict[str, Any]) -> None:
         self._given = given
@@ -177,7 +179,7 @@ def _value(given: Any) -> Any:
 
 
 def replay(db: Writer, script: Script) -> None:
-    """Call this within a loan. Raises :class:`NotReplayed`."""
+    """Run the script's statements. Call this through ``Writer.lend``. Raises :class:`NotReplayed`."""
     statements = script.statements
     for text, values, fails in statements:
         sql: Any = statements[text][0] if isinstance(text, int) else text

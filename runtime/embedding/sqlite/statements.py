@@ -11,12 +11,13 @@ from contextlib import closing
 OWN_PREFIX = "_fencepost"
 OWN_TRANSACTIONS = "fencepost begins and commits the transactions; raise ProposalRejected to roll a proposal back"
 STATING = f"{OWN_PREFIX}_state_"
-"""With this before its name, a pragma is changed for good (``pragmas.py``)."""
+"""The prefix of our own PRAGMA statements, which store a pragma's value in the file (``pragmas.py``)."""
 INSPECTING_PRAGMAS = frozenset(
     {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list", "foreign_key_check"}
 )
 MIGRATION_PRAGMAS = INSPECTING_PRAGMAS | {
-    *("foreign_keys", "defer_foreign_keys"),  # The keys are off, and SQLite cannot turn them on in a transaction.
+    # These two have no effect, because keys are off and stay off in a transaction.
+    *("foreign_keys", "defer_foreign_keys"),
     *("legacy_alter_table", "recursive_triggers", "ignore_check_constraints"),  # These hold until the migration ends.
 }
 
@@ -96,7 +97,7 @@ def deferred_keys(definition: str) -> list[bool]:
     for at, token in enumerate(tokens):
         if token == "REFERENCES":
             found.append(False)
-        elif token == "DEFERRABLE" and found:  # It belongs to the latest key, wherever it stands.
+        elif token == "DEFERRABLE" and found:  # SQLite applies this clause to the latest key, even from a later column.
             found[-1] = tokens[at - 1] != "NOT" and tokens[at + 1 : at + 3] == ["INITIALLY", "DEFERRED"]
     return found
 

@@ -32,7 +32,7 @@ class _Directory:
         """The directory that is set for the process, as of the last call; empty for SQLite's own choice."""
 
     def claim(self, holder: object, folder: Path, size_bytes: int = 0) -> None:
-        """Repeat this as the database in ``folder`` grows. Once the files have moved, they stay until the release."""
+        """Call this again as the database in ``folder`` grows. A directory that is chosen stays until ``release``."""
         with self._lock:
             if holder not in self._wishes and (wish := _wish(folder, size_bytes)):
                 self._wishes[holder] = wish
@@ -60,7 +60,7 @@ class _Directory:
 
 
 def _wish(folder: Path, size_bytes: int) -> str:
-    """Empty if SQLite's own choice will do."""
+    """The directory for this database's temporary files. Empty if SQLite's own choice will do."""
     if _is_writable(named := os.environ.get("SQLITE_TMPDIR", "")):
         return os.path.abspath(named)
     if not (usual := _usual()) or _lacks_room(usual, folder, size_bytes):

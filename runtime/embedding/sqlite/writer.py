@@ -37,7 +37,7 @@ _SETTINGS = (
     "secure_delete = ON",
 )
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_temp_master", "pragma_data_version"}
-# Full-text indexes and ALTER TABLE use the others internally.
+# Full-text indexes and ALTER TABLE use these three pragmas internally.
 _HARMLESS_PRAGMAS = INSPECTING_PRAGMAS | {"data_version", "page_size", "quick_check"}
 _MIGRATING = _HARMLESS_PRAGMAS | MIGRATION_PRAGMAS
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
@@ -83,16 +83,16 @@ class Writer(Connection):
         self._altered: str | None = None
         self.pragmas = pragmas.DEFAULTS
         self.is_migrating = False
-        """Whether this loan is a migration that runs with foreign keys off."""
+        """Whether the connection is lent to a migration that runs with foreign keys off."""
         self._has_migrated = False
-        """Whether the latest transaction was begun for one."""
+        """Whether the latest transaction was begun for such a migration."""
         self._touched: set[str] = set()
-        """The tables that it may have written, dropped or renamed."""
+        """The tables that the migration may have written, dropped or renamed."""
         self.compares = compare
         self._context = ApplyContext(0, 0, 0)
         self.written = Written(self)
         self.recorded: list[tuple[str, Any, bool]] = []
-        """The statements that a ``Recording`` has taken down in this loan."""
+        """During a trial, the statements that have been recorded for the current proposal."""
         self.closed_tables: Collection[str] = ()
         """The virtual tables, while a trial runs and no statement is being recorded."""
         try:
@@ -160,11 +160,11 @@ class Writer(Connection):
 
     @property
     def is_recording(self) -> bool:
-        """Whether only this node runs the program at the moment."""
+        """Whether a trial is running. The program then runs only on this node, and need not be deterministic."""
         return "run" in vars(self)
 
     def discard(self) -> None:
-        """Roll the batch back, if one is open, and with it whatever has made it fail."""
+        """Roll back the open batch, if there is one, and forget its failure."""
         self.failure, self.closed_tables = None, ()
         if self.in_transaction:
             self._control("ROLLBACK")

@@ -47,13 +47,13 @@ class Checker(Part):
         self._usual: tuple[Admitted | None, Orders] | None = None
         """The orders for most batches, and the program to which they belong."""
         self._told = self._needs_reading = 0
-        """The ``through`` of this leader's last announcement, and the highest ``read_index`` of any."""
+        """How far the present leader has announced outcomes, and how far announcements need the log to be read."""
         self._vote_at, self._owes_vote = 0, False
-        """When the next report is due at the latest, and whether it has new marks."""
+        """When the next report is due at the latest, and whether there are marks that no report has had yet."""
         self._look_at = self._awaited = 0
         """When this node next looks whether a vote is disputed, and which entry was waiting at the last look."""
         self._verifying = self._verified = 0
-        """The disputed entry for which verifying the checksums has last begun, and the one for which it has ended."""
+        """The last disputed entries for which this node has begun, and has finished, verifying its checksums."""
         self.skipped: set[int] = set()
         """The entries from before feature level 7 that this node has skipped by its own setting."""
         self._begin(loop.applier.last_applied)
@@ -62,13 +62,13 @@ class Checker(Part):
 
     def _begin(self, index: int) -> None:
         self._from = index
-        """The snapshot from which the state has come. This node has executed only the later entries itself."""
+        """The index of the snapshot that the state came from. This node has executed only the later entries itself."""
         self._marks_after, self._marks = index, Marks()
-        """This node's marks behind that index, for its reports. Those that the log has recorded are dropped."""
+        """This node's marks of the entries after ``_marks_after``. They are dropped once the log has recorded them."""
         self._unsettled: deque[tuple[int, int]] = deque()
-        """The staged entries, with their marks, that are not compared yet. Nothing from the first on is applied."""
+        """The index and mark of each staged entry that awaits its verdict. Applying stops before the first of them."""
         self._edited_at = 0
-        """A scan that begins at this index or later sees the last edit of the file. It is 0 after such a scan."""
+        """The next log index at the time of the last edit by another program. It is 0 once a later scan has ended."""
         self._left_out: set[int] = set()
         """See ``Batch.left_out``. The record that abandons such an entry may be read only after its replay."""
 
@@ -104,7 +104,7 @@ class Checker(Part):
         return orders, last
 
     def trial_orders(self) -> Orders:
-        """A trial's entries will follow all that the log has admitted, and no verdict is about them yet."""
+        """The orders for a trial. Its entries will come after the whole log, so no verdict concerns them yet."""
         orders, _ = self.orders(self._lookahead.read_index + 1)
         return Orders(rules=orders.rules, knows_fields=orders.knows_fields, on_leader=True)
 
@@ -123,7 +123,8 @@ class Checker(Part):
     def may_copy(self, *, is_edited: bool) -> bool:
         if is_edited:
             self.note_edit()
-        return not self.awaits_scan or self._loop.raft.commit_needs_copy  # The scan would wait for that copy.
+        # A copy that the majority needs cannot wait for the scan, because the scan cannot commit without that copy.
+        return not self.awaits_scan or self._loop.raft.commit_needs_copy
 
     def note_edit(self) -> None:
         self._edited_at = self._loop.raft.log.last_index + 1
@@ -191,7 +192,8 @@ class Checker(Part):
     def installed(self, *, is_copy: bool, had_given_way: bool) -> None:
         if had_given_way:
             self.repair.begin_pause()
-        if is_copy or self._staging.host.is_empty:  # In the second case, the wrong files were moved away.
+        # An empty machine means that the operator has moved the wrong files away.
+        if is_copy or self._staging.host.is_empty:
             self._file.store(differs_at=0, difference="")
         self._check()
         self.repair.show()
@@ -207,7 +209,8 @@ class Checker(Part):
         elif not isinstance(verdict, Scanned):
             self.repair.follow(at, verdict)
         elif self._lookahead.record.scan is None and self._edited_at and not self.scan_misses_edit:
-            if self.awaits_scan and self._loop.snapshots is not None:  # A copy may have been refused.
+            # Copies were refused until this scan, so let the next one begin at once.
+            if self.awaits_scan and self._loop.snapshots is not None:
                 self._loop.snapshots.forget_failure()
             self._edited_at = 0
             self._file.store(is_edited=False)
@@ -258,7 +261,8 @@ class Checker(Part):
                 if own != (theirs := marks.get(index, 0)):
                     if not self._agrees(index, own, known):
                         return self._differs(index, known)
-                    # An announcement can overtake the record of the split.
+                    # During a split, marks are only counted. The leader's announcement of one can arrive before the
+                    # record of the split.
                     if not is_known(theirs) and (theirs > ENQUEUES or self._lookahead.record.split):
                         self.repair.drift.compare(index, own, theirs, self._lookahead.scans.get(index))
                 unsettled.popleft()
@@ -282,7 +286,8 @@ class Checker(Part):
     # -- losing a vote ------------------------------------------------------------------------------
 
     def _differs(self, index: int, known: Outcomes) -> None:
-        if self._staging.host.damage is not None:  # The node lacks its state, which explains the difference.
+        # Damage explains the difference, and the node already waits for a copy.
+        if self._staging.host.damage is not None:
             return
         difference = f"{subject_of(index, self._lookahead.scans)} is not the cluster's"
         if known.build != self._program.build:
@@ -294,7 +299,7 @@ class Checker(Part):
         self.repair.give_way(index, difference)
 
     def outvoted(self, index: int, difference: str) -> None:
-        """A majority has another digest. It may rest on a copy unless the latest scan has confirmed all copies."""
+        """A majority has another digest. That majority may include a copy that no scan has confirmed yet."""
         record = self._lookahead.record
         self._has_lost(index, difference, is_firm=record.compared_index == record.pass_index)
         self.repair.give_way(index, difference)
@@ -305,7 +310,7 @@ class Checker(Part):
         self._verify(index)
 
     def _verify(self, index: int) -> None:
-        """Verify the checksums, until this entry has its verdict. If they are wrong, the node lacks its state."""
+        """Verify the file's checksums, until this entry has its verdict. A damaged node then waits for a copy."""
 
         def is_over() -> bool:
             return self._loop.applier.last_applied >= index or index in self._lookahead.abandoned
@@ -314,7 +319,7 @@ class Checker(Part):
             self._verified, self._vote_at = index, 0
             overruled = self._file.standing.overruled
             if self._staging.host.damage is not None and overruled and overruled.entry == index:
-                self._file.store(overruled=None)  # The node was not right after all.
+                self._file.store(overruled=None)  # This node was damaged, so it has lost rightly.
 
         if self._verifying != index:
             self._verifying = index
@@ -337,7 +342,8 @@ class Checker(Part):
         after, staged, failure = max(self._marks_after, decided), staging.reached_index, staging.failure
         marks = behind(self._marks, after)
         is_damaged = staging.host.damage is not None
-        if is_damaged or standing.differs_at:  # Such a node takes back what it has not applied.
+        # A node with a wrong state withdraws its votes on all entries that it has not applied.
+        if is_damaged or standing.differs_at:
             staged, failure = applier.last_applied, None
         admitted, _ = self._lookahead.program_at(staged + 1)
         if staged < staging.reached_index or not (self._unsettled or (admitted and admitted.votes)):
@@ -401,7 +407,8 @@ class Checker(Part):
             self._known.continue_from_lookahead()
         self._begin(snapshot.last_index)
         self.repair.drift.begin_after(snapshot.last_index)
-        if self._program.compares:  # Otherwise no scan would ever confirm the copy.
+        # A node that does not compare has no scans, so its copy would stay unconfirmed for ever.
+        if self._program.compares:
             self._file.store(copied_at=snapshot.last_index, is_edited=False)
 
     def stopped(self) -> None:
@@ -409,7 +416,8 @@ class Checker(Part):
 
     def before_turn_ends(self, now: int) -> None:
         if now >= self._look_at:
-            # Nobody tells a node of a tie. But verdicts usually come at once, so a vote that waits may be disputed.
+            # The leader does not announce a tie. But a verdict usually comes at once, so a node whose vote has waited
+            # since the last look assumes a tie, and verifies its checksums.
             self._look_at = now + self._loop.raft.options.election_timeout // 5
             awaited, self._awaited = self._awaited, self._first_vote()
             if 0 < awaited == self._awaited:

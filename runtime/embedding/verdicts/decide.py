@@ -50,7 +50,7 @@ class Settle(NamedTuple):
     at_once: bool
     """Whether the results may be shown before the record is committed."""
     needed: Collection[str] | None = None
-    """The smallest majority that has these outcomes. It is empty if there is none, and None if nobody has voted."""
+    """The smallest majority that has these outcomes. Empty if there is none, and None if no votes were counted."""
 
 
 class Wait(NamedTuple):
@@ -73,8 +73,8 @@ def decide(tally: Tally) -> Decision:
         return None
     if skipped := _skipped(tally):
         return skipped
-    # A node applies only what is settled, needs no votes, or went into a copy that a majority needed.
-    # A node that has just installed a copy has no marks, so of two that are equally far, the one with more is taken.
+    # What any node has applied must stand. That node had a verdict, needed none, or applied the entry to give a copy.
+    # Of two nodes that are equally far, take the one with more marks, because a fresh copy has none.
     furthest = max(reports.values(), key=lambda each: (each.applied, -each.after))
     if furthest.applied > decided:
         is_firm = not furthest.is_provisional and len(originals(reports, tally.compared_index)) == len(reports)
@@ -130,8 +130,9 @@ def _by_majority(tally: Tally, index: int, camp: Camp) -> Settle:
     needed = sorted(camp, key=lambda node: (node != tally.leader, not camp[node].is_watched, -reached[node]))
     while is_majority(tally.configuration, needed[:-1]):
         needed.pop()
-    # Before the record, a leader shows only its own outcomes of its own entries, which ``_on_tie`` relies on. During a
-    # release it shows none, because a voter may be restarted with another program, and so change its vote.
+    # A leader shows a result before it is recorded only if the leader appended the entry and has that outcome itself.
+    # ``_on_tie`` relies on this. During a release every result waits for its record, because a voter that restarts with
+    # another program can change its vote.
     at_once = tally.same_build and tally.leader in camp and index > tally.term_start
     return Settle(_outcomes(tally, next(iter(camp.values())), through, firm=is_firm), at_once, needed)
 
@@ -140,13 +141,15 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
     """The voters that have answered disagree, and no side has a majority."""
     # A voter that has not applied the earlier entries may have lost the last tie, and must then not win this one.
     unverified = [node for node, each in voted.items() if not each.is_verified or each.applied < tally.decided]
-    if tally.leader in unverified:  # Its state is about to win, so this may take any time. A damaged node has no vote.
+    # The leader's state would win the tie, so wait without a limit until it has verified its checksums.
+    if tally.leader in unverified:
         return None
     configuration, outstanding = tally.configuration, {*tally.awaited}.difference(voted)
     silent, answered = outstanding.union(tally.absent), {*failed}.union(*(_known(tally, index, camp) for camp in camps))
     shown = []
     if index < tally.term_start and index not in tally.scans:
-        # The entry's own leader may have shown its outcome to a caller, on the strength of the voters that are silent.
+        # The leader that appended this entry may already have answered a caller, with the votes of nodes that are
+        # silent now. Find the camps whose outcome it could have shown.
         own = [camp for camp in camps if any(each.is_verified and each.has_led for each in camp.values())]
         shown = [camp for camp in own or camps if is_majority(configuration, silent.union(camp))]
     if len(shown) > 1:
@@ -162,7 +165,7 @@ def _on_tie(tally: Tally, index: int, camps: list[Camp], failed: Camp, voted: Ca
     if len(camps) > 1 and tally.same_build and answered.issuperset({*configuration.voters, *configuration.outgoing}):
         sides = " and on ".join(sorted(", ".join(sorted(side)) for side in (*camps, failed) if side))
         verdict = Split(f"{subject_of(index, tally.scans)} differs on {sides}")
-    # But what a sound voter cannot replay is not acknowledged without a majority, unless that may have happened.
+    # If a sound voter cannot replay a recorded entry, abandon the entry, unless a caller may have its result already.
     sound = [each for node, each in failed.items() if node not in unverified and not each.is_edited]
     if not shown and (refusing := [each for each in sound if each.failure.error.startswith(NOT_REPLAYED)]):
         verdict = _abandoned(refusing)
@@ -183,8 +186,8 @@ def _by_minority(tally: Tally, index: int, camp: Camp, failed: Camp, voted: Camp
         verdict = _abandoned(failed.values())
     else:
         return None
-    # An absent voter may have shown a result under an earlier leader. It may also return with the entry in its
-    # ``skip_entries``. As in ``_skipped``, that abandons the entry if the rest of a majority is stuck there too.
+    # Wait for absent voters in two cases. An earlier leader may have answered a caller with their votes. Or they may
+    # return with the entry in ``skip_entries``, and complete a majority that abandons it (see ``_skipped``).
     stuck = {node: each.failure for node, each in voted.items() if each.failure.entry == index}
     may_be_skipped = camp and not all(each.error for each in stuck.values())
     may_be_skipped = may_be_skipped and is_majority(tally.configuration, [*stuck, *tally.absent])
@@ -195,7 +198,7 @@ def _by_minority(tally: Tally, index: int, camp: Camp, failed: Camp, voted: Camp
 
 def _skipped(tally: Tally) -> Abandoned | None:
     """An entry in ``skip_entries`` that no majority can get past. The operator's word counts even if it is settled."""
-    # An older report may be stuck at an entry that the log has abandoned since, and that the leader has forgotten.
+    # Count only recent reports. An older one may be stuck at an entry whose abandonment the leader has compacted.
     since, reports = max(tally.abandoned_at, tally.term_start), tally.reports
     for report in reports.values():
         if (index := report.failure.entry) and not report.failure.error and index not in tally.abandoned:
@@ -218,7 +221,7 @@ def _camps(tally: Tally, index: int, reports: Camp) -> list[Camp]:
     """Group the nodes by their outcome. A node that does not know its mark joins every group."""
     ordered = {node: reports[node] for node in sorted(reports, key=lambda node: (node != tally.leader, node))}
     known, camps = _known(tally, index, ordered), dict[int, Camp]()
-    # A node that was restarted with another build no longer knows the results of the earlier one.
+    # Compare results only if every node knows its result. A restart with another build loses the earlier ones.
     has_results = tally.same_build and all(has_result(each.marks[index]) for each in known.values())
     for node, each in known.items():
         camps.setdefault(each.marks[index] if has_results else without_result(each.marks[index]), {})[node] = each
@@ -227,7 +230,7 @@ def _camps(tally: Tally, index: int, reports: Camp) -> list[Camp]:
 
 
 def _known(tally: Tally, index: int, camp: Camp) -> Camp:
-    """A node lacks the mark of an entry if it does not compare, or has been restarted after a scan."""
+    """The voters that know their mark. A node does not if it has ``compare=False``, or has restarted after a scan."""
     return {node: each for node, each in camp.items() if tally.compares and is_known(each.marks[index])}
 
 
@@ -254,7 +257,8 @@ def _agreement(tally: Tally, index: int, reports: Camp) -> dict[str, int]:
 
 def _outcomes(tally: Tally, report: Report, through: int, *, firm: bool) -> Outcomes:
     marks = {index: mark for index, mark in report.marks.items() if tally.decided < index <= through}
-    if not tally.compares:  # Only this leader's marks of its own entries say what the callers are told.
+    # During a split, record what callers were told, which is this leader's outcome of the entries of its own term.
+    if not tally.compares:
         told_from = tally.term_start if report is tally.reports.get(tally.leader) else through + 1
         marks = {index: as_told(mark) if index >= told_from else mark & ENQUEUES for index, mark in marks.items()}
     elif not tally.same_build:

@@ -24,7 +24,7 @@ _LOG = get_logger("fencepost.embedding")
 PATIENCE_TIMEOUTS = 3
 """For how many election timeouts the leader waits for a vote. It then ignores that voter until it catches up."""
 TIE_TIMEOUTS = 10
-"""The same if the vote could decide between states that differ. A follower has as long to verify its checksums."""
+"""For how many it waits instead if the vote could break a tie. A follower has this long to verify its checksums."""
 RECORD_HEARTBEATS = 2
 """Outcomes that were announced are recorded after this many heartbeats."""
 _RECORD_BYTES_OF_MARK = 24
@@ -51,7 +51,7 @@ class Decider(Part):
         self._unrecorded: list[Outcomes] = []
         """The outcomes up to ``_decided`` that no committed record has yet, in order."""
         self._needs_record = self._record_at = 0
-        """The log must get a record up to this index, at this time. Entries of other kinds need none."""
+        """The index up to which the log needs a record of outcomes, and when that record is due."""
         self._is_urgent = False
         """Whether callers wait for that record, so that it is appended at once."""
         self._awaits_record = False
@@ -136,9 +136,10 @@ class Decider(Part):
             if not (node in absent or raft.waits_for_copy(node))
             and (reports[node].able if node in reports else members.has_machine(node))
         ]
-        # A copy that is on its way needs no verdict, so its follower may soon break a tie, as an absent voter may.
+        # A voter that is receiving a copy counts as absent, because it may be back in time to break a tie.
         receiving = [node for node, each in raft.progress.items() if each.sending.snapshot]
-        # A report from before the latest abandonment may count on that entry.
+        # A node that had not yet read the latest abandonment may have executed that entry. Ignore its votes from there
+        # on.
         entry, record = self._lookahead.last_abandonment
         for node, each in reports.items() if entry > self._decided else ():
             if each.read_index < record and each.staged >= entry:
@@ -231,7 +232,7 @@ class Decider(Part):
                 _LOG.error("replicas_split", reason=each.what, next_step="fencepost explain STATE_DIVERGED")
 
     def _next_record(self, settled: int) -> Settled:
-        """Join the oldest ranges for as long as they are equally firm, have one build, and fit in an entry."""
+        """Merge the oldest unrecorded outcomes into one record, while they have one ``build`` and ``firm``, and fit."""
         first, *rest = self._unrecorded
         marks: Marks = dict(first.marks)
         after, through = max(first.known_after, settled), first.through

@@ -20,7 +20,7 @@ class DriftWatch:
         self._ended: Tables | None = None
 
     def compare(self, index: int, own: int, told: int, scan: Scan | None) -> None:
-        """Take this node's mark of an entry, and what the log says of the mark whose result the caller was told."""
+        """Compare this node's mark of an entry with ``told``, the mark of the leader that answered the caller."""
         drift = self.drift
         if scan == Scan():
             self._ended, self._running = self._running, Tables(index, {})
@@ -28,7 +28,7 @@ class DriftWatch:
             self._running.hashes[scan.table] = crc32(own.to_bytes(8), self._running.hashes.get(scan.table, 0))
         elif scan:
             self._running = None
-        elif index > drift.through:  # A restarted node meets some entries again.
+        elif index > drift.through:  # After a restart, the node replays entries that it has already counted.
             is_unknown = told <= ENQUEUES or not is_known(own)
             is_other = not is_unknown and as_told(own) != told
             counts = drift.count + is_other, drift.first or index * is_other, drift.unknown + is_unknown
@@ -68,7 +68,7 @@ def differing_tables(hashes: Mapping[str, Mapping[str, int]]) -> Iterator[str]:
 
 
 def described(node: str, drift: Drift | None) -> str:
-    """What the callers would lose with this node's state."""
+    """Say how many acknowledged proposals this node's state contradicts."""
     if drift is None or not drift.since:
         return f"it is not known which acknowledged proposals the state of {node} matches"
     if not drift.count:

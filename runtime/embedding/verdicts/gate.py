@@ -181,10 +181,12 @@ class ProgramGate(Part):
         is_complete = not self._members.disconnected()
         features = [each.features for each in known]
         rules, votes = min(each.rules for each in known), all(each.votes for each in known)
-        if self._levels.level < NEWER_RULES_LEVEL:  # Until the level rises, the members may go back to their release.
+        # Use only the rules of 0.7.0 below that level, because a member may still be rolled back to that release.
+        if self._levels.level < NEWER_RULES_LEVEL:
             rules = min(rules, 2)
         if earlier is None:
-            # If the log has proposals, the switch is a record of its own, because that makes the nodes compact the log.
+            # If the log already has proposals, ``apply_on="leader"`` is admitted by a second record. The nodes take
+            # that change as their signal to compact the log.
             on_leader = all(each.on_leader for each in known) and self._levels.level >= RECORDED_LEVEL
             on_leader &= not self._staging.last_proposal
             return Admitted(self.version, common(features), min(libraries), rules, votes, on_leader)
@@ -214,7 +216,10 @@ class ProgramGate(Part):
         return admitted.on_leader or (self._levels.level >= RECORDED_LEVEL and is_whole)
 
     def after_keep(self) -> list[Admitted]:
-        """The switch directly follows the choice of a state. A proposal in between could split the replicas again."""
+        """The switch to ``apply_on="leader"``, if one is due. It is appended together with ``machine keep``.
+
+        A proposal between those two records could split the replicas again.
+        """
         admitted = self._lookahead.record.admitted
         if admitted is None or admitted.on_leader or not self._switches(admitted, is_kept=True):
             return []

@@ -34,7 +34,7 @@ class KnownOutcomes:
         self._kept: deque[Outcomes | Settled] = deque()
         """A record is unpacked when it is needed."""
         self._early: deque[Outcomes] = deque(maxlen=KEPT_MAX)
-        """The announcements that follow a missing one. The log's record replaces any that is lost."""
+        """Announcements that cannot be used yet, because an earlier one is missing. The log's record fills the gap."""
         self._hints = [unpacked(each) for each in lookahead.hints]
         self.through = lookahead.record.settled
         """The last entry whose outcome has been taken in."""

@@ -14,19 +14,19 @@ _CLUSTER = int(EntryKind.CLUSTER)
 
 
 class Lookahead:
-    """Every node has one. It also works while the node's machine applies nothing."""
+    """Every node has a lookahead, which keeps reading while the node's machine is stalled."""
 
     def __init__(self, raft: Raft, record: MachineRecord) -> None:
         """``record`` is that of the node's snapshot."""
         self._raft = raft
         self.abandoned: dict[int, Abandoned] = {}
-        """By the index of the entry that no node may apply."""
+        """The records of abandonment, by the index of the abandoned entry."""
         self.last_abandonment = (0, 0)
         """The highest entry that is abandoned, and the index of that record."""
         self.abandoned_at = 0
         """The index of the latest such record, whichever entry it is about."""
         self.scans: dict[int, Scan] = {}
-        """By log index. ``KnownOutcomes`` adds them, so that their number stays bounded while the machine hangs."""
+        """The scans, by index. ``KnownOutcomes`` adds them, and limits their number while the machine hangs."""
         self.continue_from(raft.apply_reported, record)
         self._safe = self._safe_later = self._needed = 0
         """``_safe`` is the last answer of ``safe_index``. It rises to ``_safe_later`` once ``_needed`` is read."""

@@ -51,15 +51,15 @@ class Report(NamedTuple):
     differs_at: int = 0
     """If the node has given way and still has its own state, the index at which that state was found to differ."""
     difference: str = ""
-    """The same in words, for the operator."""
+    """That difference, described for the operator."""
     is_verified: bool = False
-    """Whether the node's first vote has waited long, and the node has found its checksums to be right meanwhile."""
+    """Whether the node has verified its checksums while its oldest vote was waiting for a verdict."""
     is_watched: bool = False
     """Whether the node's program reads its state. Such a follower is never made a spare one."""
     is_provisional: bool = False
     """Whether the node has applied entries without a verdict, in order to give a copy. Their results are withheld."""
     has_led: bool = False
-    """Whether the node has verified its checksums, and led when the entry of its first vote was appended."""
+    """With ``is_verified``, whether this node was the leader that appended the entry of its oldest waiting vote."""
     is_edited: bool = False
     """Whether another program may have written to the node's file since the last scan began. Checksums miss that, so
     the leader begins another scan, and the node loses any tie meanwhile."""
@@ -76,7 +76,7 @@ class Outcomes(NamedTuple):
     build: str
     """The program that has computed the marks."""
     firm: bool
-    """Whether a majority without unconfirmed copies has computed them. Otherwise a node that loses to them says so."""
+    """Whether a majority has these outcomes without unconfirmed copies. If not, a losing node reports ``overruled``."""
     read_index: int
     """The verdicts on which this rests are in the log up to this index."""
     spare: frozenset[str] = frozenset()

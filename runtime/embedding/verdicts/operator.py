@@ -107,7 +107,7 @@ class MachineCalls:
     def _after_scan(
         self, timeout_s: float, reply: Reply[Any], go_on: Callable[[Verdicts, PendingCall], None], *, waits: bool = True
     ) -> None:
-        """A split or a restart makes a scan begin. If the state is small, its result is worth waiting for."""
+        """Call ``go_on`` once the scan that follows a split or restart has ended, or after a short wait for it."""
         call = PendingCall(self.loop, reply, timeout_s, _unknown)
         ends_at = self.loop.now() + min(timeout_s / 2, SCAN_WAIT_S) * SECOND * waits
 
@@ -167,7 +167,8 @@ class MachineCalls:
                 f"no majority is known to have the same rows and all that was acknowledged: {why}",
                 next_step=f"wait for a scan that is under way; or {remedy}",
             )
-        elif found.split:  # Dismissing a later finding ends the split too, so it is recorded again.
+        # A dismissal ends all findings up to its index, including the split. So the split is recorded again.
+        elif found.split:
             found, again = replace(found, split=""), [Split(found.split)]
         self._record(verdicts, [Dismiss(max(indexes)), *again] if indexes else [], call, found)
 
@@ -256,7 +257,7 @@ def _unknown() -> FencepostError:
 
 @dataclass
 class _OnCommit(ProposalSink):
-    """The loop reports only what it has applied, so this watches the lookahead."""
+    """Waits for a record to commit by watching the lookahead, because a stalled node never applies the record."""
 
     loop: RaftLoop
     lookahead: Lookahead

@@ -15,11 +15,11 @@ HOLD_TIMEOUTS = 10
 
 
 class Rejoining:
-    """Under load, the leader settles entries alone while a copy is on its way, and the copy then differs from them.
+    """Holds proposals back while the voters that have given way take their copies.
 
-    Its voter would never get to vote. Two nodes with a new release could then not take over, and a program that is not
-    deterministic would never be split. So when one of those voters asks for a copy, the leader holds new proposals
-    back, and tells all of them to take one.
+    Otherwise the leader would settle entries alone during each copy. The receiver would differ on those and give way
+    again, without ever voting. Two nodes with a new release could then not take over, and a program that is not
+    deterministic would never be split. So when one such voter asks for a copy, all of them are told to take one.
     """
 
     def __init__(self, loop: RaftLoop, members: Members) -> None:
@@ -49,5 +49,6 @@ class Rejoining:
         if back.issuperset(self._out) or now >= self._began_at + HOLD_TIMEOUTS * raft.options.election_timeout:
             self._out, self._next_at = [], now + self._rest_factor * (now - self._began_at)
             self._rest_factor *= 2
-        else:  # A copy from before the last admitted proposals may differ again. The next one is then the last.
+        # A voter whose copy began before the hold may give way again. Tell it to take the next copy without a pause.
+        else:
             self._members.send(out, END_PAUSE)

@@ -25,14 +25,14 @@ SOUND_NS = 3600 * SECOND
 
 class Repair(Part):
     def __init__(self, shared: Shared, lone_failure: Callable[[], CannotApply | None], changed: Callable[[], None]):
-        """``lone_failure`` gives the entry that only this node cannot apply. ``changed`` follows each ``show``."""
+        """``lone_failure`` gives the entry that only this node cannot apply. ``show`` ends by calling ``changed``."""
         super().__init__(shared)
         self._file, self._lone_failure, self._changed = shared.file, lone_failure, changed
         self.drift = DriftWatch(shared.file)
         self._is_pausing = False
         """Whether this node has given way, and does not ask for a copy yet."""
         self._pause_ns = self._pause_ends_at = self._rested_at = 0
-        """The last doubling pause and its end, and the end of the rest that ``REST_FACTOR`` demands."""
+        """The length of the last doubling pause, its end, and the end of the pause that ``REST_FACTOR`` demands."""
         self._idle_at = self._loop.now()
         """The last time at which no copy was being received or loaded."""
         self._boots: list[int] = []

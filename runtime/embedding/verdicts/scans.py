@@ -29,7 +29,8 @@ class Scans(Part):
         self._compared = {}
 
     def before_turn_ends(self, now: int) -> None:
-        is_urgent = self._checker.awaits_scan  # All proposals wait for it, so the machine has nothing else to do.
+        # After an edit on the leader, all proposals wait for the scan, so it runs without pauses.
+        is_urgent = self._checker.awaits_scan
         if (now < self._look_at and not is_urgent) or not self._recorder.is_ready:
             return
         self._look_at, record, applier = now + SLICE_EVERY_NS, self._lookahead.record, self._loop.applier

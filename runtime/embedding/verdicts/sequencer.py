@@ -34,17 +34,17 @@ class Sequencer(Part):
         super().__init__(shared)
         self._checker = checker
         self._queue: deque[tuple[bytes, ProposalSink, Any]] = deque()
-        """The proposals of the running trial are still at its front."""
+        """The waiting proposals. Those of the running trial stay at the front until it has ended."""
         self._bytes = 0
         self._each_ns: float = ENTRY_NS_MIN
         """How long a trial has recently taken for one proposal."""
         self._refusals = 0
-        """Counts how often the queue was refused. That makes the running trial obsolete."""
+        """How often all waiting proposals were refused. If this changes during a trial, its entries are dropped."""
         self._last = _End()
         self._will_begin = False
         self._compact_at = 0
         self.longest_lost_ns = 0
-        """The longest trial that has ended too late, for example after this node had handed over."""
+        """The duration of the longest trial whose entries were dropped, for example after a hand-over."""
 
     @property
     def is_on(self) -> bool:
@@ -53,7 +53,7 @@ class Sequencer(Part):
 
     @property
     def trouble(self) -> str:
-        """Why this leader runs nothing, although its state is ready."""
+        """Why this leader begins no trials although its state is ready; empty if nothing prevents them."""
         return _EDITED if self.is_on and self._checker.awaits_scan else ""
 
     def propose(self, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
@@ -72,7 +72,8 @@ class Sequencer(Part):
             return self._loop.propose_internal(EntryKind.EMBEDDED, data, sink, keys)
         limit = self._loop.raft.options.entry_bytes_max - RECORDED_BYTES_MIN
         for proposal, key in zip(data, keys, strict=True):
-            if len(proposal) > limit:  # The core would refuse the whole batch.
+            # Refuse it here, because the core would refuse all other entries of its trial with it.
+            if len(proposal) > limit:
                 sink.refused([key], "TOO_LARGE", "")
             else:
                 self._queue.append((proposal, sink, key))
@@ -143,7 +144,7 @@ class Sequencer(Part):
     # -- LoopObserver -------------------------------------------------------------------------------
 
     def role_changed(self, change: RoleChange) -> None:
-        self._last = _End()  # The log may become shorter, and the entries of an earlier term's trial are void.
+        self._last = _End()  # Stop waiting for the last trial's entries, because another leader may overwrite them.
         self._refuse("NOT_LEADER")
 
     def stopped(self) -> None:
@@ -156,7 +157,7 @@ class Sequencer(Part):
             self._compact(now)
 
     def _compact(self, now: int) -> None:
-        """A new member must not run today's program on the entries from before the switch."""
+        """Compact the log up to the switch to this mode, so that no new member runs its program on older proposals."""
         loop, raft, record = self._loop, self._loop.raft, self._loop.applier.cluster.machine
         has_snapshots = raft.options.snapshot_entries or raft.options.snapshot_bytes
         if raft.log.previous_index < record.switch_index and has_snapshots and record.on_leader:
@@ -166,7 +167,7 @@ class Sequencer(Part):
 
 @dataclass
 class _End(ProposalSink):
-    """It is proposed without entries behind those of a trial, and so learns the index at which they end."""
+    """Learns the index of a trial's last entry. It is proposed right after the trial, with no entries of its own."""
 
     index: int = 0
 

@@ -115,7 +115,7 @@ class StallWatch(Part):
         if now >= self._report_at:
             self._report_at = now + loop.raft.options.heartbeat_interval
             self._tell(self.reports()[loop.raft.node_id])
-        if not reason and self._is_excused(now):  # Catching up afterwards takes a moment.
+        if not reason and self._is_excused(now):  # After a rewrite or a long trial, allow the leader time to catch up.
             self._untroubled_at = now + LAG_TIMEOUTS * loop.raft.options.election_timeout
         # By this time, a member that lags for the same reason, such as a long migration, has said so.
         has_lagged = now >= self._untroubled_at + loop.raft.options.election_timeout
@@ -130,7 +130,8 @@ class StallWatch(Part):
         rewrite, trial = self._staging.host.rewrite, self._staging.trial
         if trial is None:
             return rewrite is not None and rewrite.state == "running" and now < self._excused_until
-        # The limit grows with a trial that was only slow, or each leader in turn would give that proposal up.
+        # Allow twice as long as a trial that was given up has needed. Otherwise every leader in turn would hand over
+        # before a slow proposal has ended.
         limit_ns = max(REWRITE_LAG_NS, 2 * self._sequencer.longest_lost_ns)
         return bool(trial.migration) or now < self._staging.trial_began + limit_ns
 
@@ -144,7 +145,8 @@ class StallWatch(Part):
     def _hand_over(self, now: int) -> None:
         raft, stalled = self._loop.raft, self.reports()
         heard = [peer for peer in raft.voting_peers if raft.progress[peer].heard]
-        if self._sequencer.is_on:  # A node with an edited file would run nothing either.
+        # Do not hand over to a node whose file was edited, because it could begin no trials either.
+        if self._sequencer.is_on:
             heard = [peer for peer in heard if not ((vote := self._votes().get(peer)) and vote.is_edited)]
         if able := [peer for peer in heard if peer not in stalled and not raft.waits_for_copy(peer)]:
             self._hand_over_at = now + raft.options.election_timeout

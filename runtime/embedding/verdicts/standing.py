@@ -17,7 +17,7 @@ _LOG = get_logger("fencepost.embedding")
 
 
 class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A file of release 0.7.0 has further fields."""
+    """The fields of the file. Release 0.7.0 has written further ones, which are ignored."""
 
     differs_at: int = 0
     """The index at which the state was found to be wrong; 0 if it is not known to be."""
@@ -27,7 +27,7 @@ class Standing(msgspec.Struct, frozen=True, omit_defaults=True):
     overruled: Overruled | None = None
     """The first verdict against this node that may have been wrong, until an operator dismisses it."""
     overruled_at: int = 0
-    """How far the log had been read then. A dismissal before this index was about something else."""
+    """How far the log had been read when ``overruled`` was set. Only a dismissal behind this index ends it."""
     drift: Drift = Drift()
     led_terms: tuple[int, ...] = ()
     """The last few terms in which this node was the leader."""
@@ -48,7 +48,7 @@ class StandingFile:
         data = read_optional(directory.disk, self._path)
         stored = decode_state(self._path, MACHINE_STANDING, data) if data is not None else {}
         self.standing = self._stored = found = msgspec.convert(stored, Standing)
-        if stored.get("disputes"):  # That is how release 0.7.0 says that the node may have been right.
+        if stored.get("disputes"):  # Release 0.7.0 has stored this field where we now store ``overruled``.
             self.store(overruled=Overruled(found.differs_at, doubt_of(directory.node_id, found.difference)))
 
     def premature(self, skip_entries: frozenset[int], last_index: int) -> frozenset[int]:

@@ -77,7 +77,7 @@ def compare(log: LogState, event: SourceRead) -> list[Action]:
 
 
 def rows_taken_since(log: LogState, name: str, stamp: Stamp) -> int | None:
-    """How many rows a source has given up since this log last served it. None if its stamp is not ahead at all."""
+    """How many rows were taken from a source that this log does not know of. None if the stamp is not ahead of it."""
     record = _record_of_table(log, source_key(name), stamp)
     if not _is_ahead(stamp, record):
         return None

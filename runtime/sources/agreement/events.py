@@ -19,7 +19,8 @@ _NO_RECORD = Counterpart()
 
 
 RELEASE_KEY = "release"
-"""The record that ends the hold of its ``incarnation``. ``accepted`` has the sources that need not be waited for."""
+"""The key of the record that releases a held cluster. In that record, ``incarnation`` is the released incarnation, and
+``accepted`` has the sources that the operator has released unchecked, which the leader does not wait for."""
 
 
 def source_key(name: str) -> str:

@@ -112,7 +112,8 @@ class AgreementGate(SourceGate):
         if not self._records.defined or (token := self._records.effects.token) is None:
             return False
         if self._records.directory.identity.is_held:
-            return False  # The comparison waits for the release, and the operator's writes cannot.
+            # A held cluster compares only after its release, so the operator's writes must not wait for that.
+            return False
         return bool(self._unanswered) if token == self._token else self._has_just_started(token)
 
     def why_no_repeat(self, source: str, row: Row) -> tuple[str, str] | None:

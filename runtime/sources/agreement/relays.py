@@ -16,7 +16,7 @@ class Relays(Protocol):
         """Whether the source is compared, and both steps of :meth:`refresh` have found no change since this time."""
 
     def has_address(self, name: str, since_ns: int) -> bool:
-        """Like :meth:`is_current`, but false if the new connection has failed, since that proves nothing."""
+        """Like :meth:`is_current`, but also requires that the new connection has really reached a server."""
 
     def has_delivered(self, name: str) -> bool:
         """Whether this leader has delivered the cancellations that it found in the source's table."""

@@ -55,7 +55,7 @@ EXAMINED_MAX = 10_000
 DETAILS_BYTES_MAX = 1 << 20
 """A page ends once its payloads and results reach this size, so that it fits in a frame."""
 TROUBLE_PATIENCE_S = 5
-"""How long a request waits for a resource that is in trouble. For the others, it waits until its timeout."""
+"""How long a request waits for a resource that is in trouble. For a healthy one, it waits until it times out."""
 REDO_PATIENCE_S = 10
 """How long a redo waits for its next command to end, and then for the rows that its commands have enqueued."""
 PAUSE_S = 0.02
@@ -76,7 +76,7 @@ class RepairCalls:
         self._redoing: list[Leadership] = []
         """The term of each redo that is under way."""
         self._first_asked_ns: dict[str, int] = {}
-        """By resource: the time of the first request for its losses since one was last answered."""
+        """For each resource, the time of the oldest request for its losses that has not been answered yet."""
         self._may_have_been_applied = may_have_been_applied
 
     @serves(ListLosses)

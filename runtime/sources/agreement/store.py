@@ -119,7 +119,7 @@ class CounterpartStore:
         return sorted(name for subject, _, name in served if subject == "source" and name not in self.defined)
 
     def unchecked(self) -> tuple[str, ...]:
-        """The sources without which an operator has released the hold of this incarnation."""
+        """The sources that the operator has left unchecked when releasing this incarnation's hold."""
         record = self.applied.get(RELEASE_KEY)
         return record.accepted if record and record.incarnation == self.directory.incarnation else ()
 

@@ -16,7 +16,7 @@ from .sending import PASSING, Sender
 T = TypeVar("T")
 
 WAIT_S = 5.0
-"""How long a follower's request waits on the node for a new record."""
+"""How long a request of ``follow`` waits on the node for a new record."""
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 

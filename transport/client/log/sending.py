@@ -24,12 +24,12 @@ from ....base.errors import (
 from ..uncertainty import after_unknown
 
 PASSING = (Busy, LeadershipLost, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown)
-"""The errors that a later try may not meet."""
+"""The temporary errors, after which a retry may succeed."""
 PAUSE_S = 0.05
 BATCH_BYTES_MAX = 1_040_000
 """A batch becomes one proposal, whose limit is 1 MiB."""
 _APPEND_BYTES, _RECORD_BYTES = 20, 5
-"""The most that msgpack adds to each."""
+"""The most bytes that msgpack adds to each append, and to each record."""
 
 Ask = Callable[[Timed[Any], float], Awaitable[Any]]
 """Makes one try of a request, within this many seconds."""
@@ -37,7 +37,7 @@ _Answer = asyncio.Future[Appended]
 
 
 class Sender:
-    """Any event loop may use it."""
+    """Sends and retries a log's requests. It can be used from any event loop."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class Sender:
         unreachable_s: float | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        """A request that is older than ``unreachable_s`` is not repeated after it has reached no endpoint."""
+        """If no endpoint can be reached, a request is retried only until it is ``unreachable_s`` old."""
         self.try_once, self.timeout_s, self._unreachable_s, self._entropy = ask, timeout_s, unreachable_s, entropy
         self._queues: dict[asyncio.AbstractEventLoop, _Queue] = {}
         self._ids = 0, "", count()
@@ -103,7 +103,7 @@ class _Waiting:
     began: float
     deadline: float
     answers: list[tuple[_Answer, int]]
-    """Each with the number of records up to its own last one. It is emptied once the append has ended."""
+    """Each caller's future, with the number of records up to and including its own. Emptied when the append ends."""
     has_own_id: bool
     is_open: bool
     """Whether further calls may join."""
@@ -112,7 +112,10 @@ class _Waiting:
     goes_alone: bool = False
 
     def apart(self) -> list[_Waiting]:
-        """Each call as a batch of its own. If the shared append may have taken effect, it must keep its id."""
+        """Split a shared append into one append for each call, and have each sent alone.
+
+        If an earlier try may have taken effect, the append is not split, because a retry needs the same id.
+        """
         self.goes_alone = True
         if len(self.answers) <= 1 or self.unknown is not None:
             return [self]
@@ -127,7 +130,8 @@ class _Waiting:
 
     def succeed(self, result: Appended) -> None:
         if self.unknown and result.status == AppendStatus.CONFLICT and result.offset < (self.append.expected or 0):
-            # The log can still grow to the expected offset, and an earlier try that is delayed would then be appended.
+            # The outcome stays unknown: the log can still grow to the expected offset, and a delayed earlier try would
+            # then succeed.
             self.fail(self.unknown)
             return
         total, answers, self.answers = len(self.append.records), self.answers, []
@@ -178,7 +182,8 @@ class _Queue:
         return True
 
     def _expire(self, waiting: _Waiting, busy_until: float) -> None:
-        if self._busy_until == busy_until:  # Later tries end by this deadline themselves.
+        # Only the try that was running when this append arrived can outlast its deadline. Later tries respect it.
+        if self._busy_until == busy_until:
             waiting.fail(Busy("not appended, because earlier appends still wait for the cluster", next_step="retry"))
 
     async def _send_all(self) -> None:
@@ -211,7 +216,8 @@ class _Queue:
             reply = await self._sender.try_once(request, max(self._busy_until - now(), 0.001))
         except FencepostError as error:
             self._busy_until = 0.0
-            # A node refuses the whole batch if one record does not fit its type. The other callers must not suffer.
+            # A node refuses the whole batch if one record does not fit its type. Send each call alone, so that only the
+            # wrong one fails.
             if isinstance(error, CommandInvalid) and not batch[0].goes_alone:
                 self._waiting[: len(batch)] = chain.from_iterable(each.apart() for each in batch)
                 return
@@ -228,7 +234,7 @@ class _Queue:
                 each.succeed(result)
 
     def _end_overdue(self, error: FencepostError) -> None:
-        """A try without time for an answer would only turn a certain failure into an unknown outcome."""
+        """Fail the appends whose deadline is too close for another try, which could only end in an unknown outcome."""
         unsent = Busy(f"not appended, because earlier appends have no answer: {error.message}", next_step="retry")
         for each in self._waiting:
             if each.deadline <= self._loop.time() + PAUSE_S:

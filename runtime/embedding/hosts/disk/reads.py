@@ -162,7 +162,7 @@ class DiskReads:
                 group.lent = None
 
     def _for_caller(self, error: BaseException) -> BaseException:
-        """A read that has lacked a file descriptor is repeated until its timeout, as one without a leader is."""
+        """Turn a lack of file descriptors into ``NotLeader``, so that the caller repeats the read until its timeout."""
         return NotLeader(self._shortage.reason()) if self._shortage.note(error) else error
 
     def _watch(self, group: _Group, after_s: float) -> None:

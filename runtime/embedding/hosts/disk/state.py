@@ -45,7 +45,10 @@ C = TypeVar("C")
 R = TypeVar("R")
 
 _PARTIAL_DIGEST_VERSION = 0x81
-"""Marks a digest that lacks the application's part, because its files are ahead. Only equal versions are compared."""
+"""The version of a digest that leaves out the application's state, because the machine's files are ahead of it.
+
+Nodes compare only digests of the same version.
+"""
 
 
 class Closing(Exception):
@@ -90,7 +93,7 @@ class DiskState(Generic[C, R]):
         self._comparing: Engine | None = None
         """The engine, while the nodes compare the rows that the current batch writes."""
         self.has_copied_edit = False
-        """Whether the last capture has noticed an edit. The next batch or trial reports that too."""
+        """Whether the last capture found that another program had written to the file. The next batch says so too."""
         self._doubts = Doubts()
         self._batch, self._executed = Batch(0), dict[int, Executed]()
         self._last: Entry | None = None

@@ -116,7 +116,11 @@ class MemoryHost:
         done(batch)
 
     def _can_rewind(self) -> bool:
-        """A machine whose snapshot is empty may have stubs for these methods. It would then get its entries twice."""
+        """Whether the state can be rebuilt from a snapshot and the log.
+
+        An empty snapshot suggests that ``snapshot`` and ``restore`` are stubs. A rebuild would then apply entries
+        twice.
+        """
         with suppress(ConfigurationError):
             return self.applier.program.abandons or self.snapshot_bytes > 0 or any(self._initial())
         return False

@@ -16,7 +16,7 @@ from .state import EmbeddedMachine
 WRITE_S = 3.0
 """How long the stop waits for the snapshot to be written, once the machine's ``snapshot`` has returned."""
 CATCH_UP_S = 0.5
-"""How long it waits before that for the last entries of the log to be committed and applied."""
+"""How long the stop waits, before it takes the snapshot, for the log's last entries to be committed and applied."""
 _POLL_S = 0.005
 
 _LOG = get_logger("fencepost.embedding")
@@ -32,7 +32,10 @@ class LastSnapshot:
         self._server.last_steps.append(self._take)
 
     def _compact_if_due(self) -> None:
-        """The next ordinary snapshot is counted from the last one, so a node that restarts often never reaches it."""
+        """Compact the log behind the snapshot of the last stop.
+
+        Compaction usually follows an ordinary snapshot. A node that stops often never gets as far as the next of those.
+        """
         loop, raft = self._server.loop, self._server.raft
         index, options = raft.stored_snapshot_index, raft.options
         through = raft.sizes.cut(index) if options.snapshot_entries or options.snapshot_bytes else 0
@@ -64,21 +67,22 @@ class LastSnapshot:
         loop, raft, now = self._server.loop, self._server.raft, self._server.loop.event_loop.time
 
         async def wait_while(condition: Callable[[], object]) -> None:
-            """No one event covers these conditions, and a stop polls them only for a moment."""
+            """Poll, because no single event covers these conditions, and the wait is short."""
             deadline = now() + CATCH_UP_S
             while condition() and not (loop.stopped or loop.applier.unavailable) and now() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(_POLL_S)
 
         if not loop.stopped:
             loop.apply_promptly()
-        last_index = raft.log.last_index  # Other nodes may have answered the callers of these entries already.
+        # Wait for the whole log, because other nodes may already have answered the callers of its last entries.
+        last_index = raft.log.last_index
         await wait_while(lambda: loop.applier.last_applied < (last_index if raft.leader else raft.apply_reported))
         loop.executor.backlog.when_at_rest(loop.stop)
         await wait_while(lambda: True)
         loop.stop()
 
     async def _objection(self) -> str:
-        """Why the state must not become final. A restart may correct a wrong one."""
+        """Why no snapshot should be taken, or empty. It would preserve a wrong state that a replay could correct."""
         server, raft, applier, staging = self._server, self._server.raft, self._server.applier, self._server.staging
         assert staging is not None
         assert server.replays is not None

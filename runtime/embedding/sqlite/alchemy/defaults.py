@@ -12,14 +12,14 @@ from ..writer import Writer
 
 _LOG = get_logger("fencepost.embedding")
 _CONSTANT = (dict, list, set, frozenset, tuple, str, bytes, int, float, bool)
-"""Called without an argument, each gives its empty value."""
+"""These types are harmless as defaults, because calling one always gives the same empty value."""
 _REMEDY = 'unless it gives the same value on every node, pass apply_on="leader" to the SqliteMachine'
 _warned: set[str] = set()
 
 
 class ExecutionContext(SQLiteExecutionContext):
     def pre_exec(self) -> None:
-        # SQLAlchemy caches the compiled statement, so a mark on it spares all later looks.
+        # SQLAlchemy caches compiled statements. A checked one gets an attribute, so that it is checked only once.
         if (self.isinsert or self.isupdate) and "has_known_defaults" not in vars(self.compiled):
             db = self.root_connection.connection.db
             if isinstance(db, Writer) and not db.is_recording:

@@ -39,7 +39,7 @@ class Removed:
         self._fingerprint = _fingerprint_of(revision)
 
     def __call__(self, db: Any, context: ApplyContext) -> None:
-        """It only keeps the revision's place among the migrations."""
+        """Do nothing. The revision has been removed, and this migration only keeps the later ones at their numbers."""
 
 
 class Upgrade:
@@ -63,13 +63,14 @@ class Upgrade:
             why = "Alembic takes constraints from sets, so each node could create another table"
             raise refused('an Alembic revision without apply_on="leader"', why)
         engine = sqlalchemy.create_engine(_URL, creator=partial(_Driver, db), poolclass=NullPool)
-        engine.url = engine.url.set(drivername="sqlite")  # A revision may choose its branch by this name.
+        engine.url = engine.url.set(drivername="sqlite")  # A revision may test the driver's name to choose its SQL.
         environment = EnvironmentContext(self._config, self._scripts, fn=self._steps, destination_rev=self._revision)
         with _LOCKS.setdefault("op", threading.Lock()), environment, engine.connect() as connection:
             has_tables = bool(sqlalchemy.inspect(engine).get_table_names())
             environment.configure(connection, **self._options)
             migration = environment.get_context()
-            # A schema that an import has not written, such as that of the models, leaves the table of versions empty.
+            # A database that was made from the models has tables, but no recorded revision. It counts as being at the
+            # revision before this one.
             if has_tables and self._parents and not migration.get_current_heads():
                 migration.stamp(self._scripts, self._parents)  # type: ignore[arg-type]  # It takes several too.
             with environment.begin_transaction():

@@ -59,7 +59,7 @@ class Import:
         self._stale, self.reworded, self.schema = checked.stale, found.reworded, found.schema
         self.pragmas = unusual(pragmas)
         self.origin = self.digest
-        """It is equal for imports that make the same state. Release 0.7.0 made another, without deferred keys."""
+        """Identifies the imported state. With pragmas or deferred keys, it differs from what release 0.7.0 computed."""
         if self.pragmas or self.reworded != self.schema:
             self.origin = hashlib.sha256(self.digest.encode() + fingerprint_with(self.schema, pragmas)).hexdigest()
         self.findings = [*found.findings, *(Finding("note", "integrity", line) for line in checked.unchecked)]

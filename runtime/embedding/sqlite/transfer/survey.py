@@ -168,7 +168,8 @@ class _Trial:
             except sqlite3.NotSupportedError as further:
                 yield _error(each, further)
         self._refused.add(each.name)
-        if each.kind == "trigger":  # Nothing depends on it, and it could roll the trial back.
+        # A refused trigger is not created. Nothing needs it, and it could roll back this test of the schema.
+        if each.kind == "trigger":
             return
         with suppress(sqlite3.Error):  # What depends on it should not be blamed.
             self.stand_ins.retrying(lambda: self._writer.own(each.sql))

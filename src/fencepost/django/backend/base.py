@@ -1,4 +1,4 @@
-"""What Django loads for the ``ENGINE``, and uses outside the machine. There it connects only to a test's database."""
+"""The backend that Django loads for ``ENGINE``. Outside the machine, it connects only to an in-memory test database."""
 
 import warnings
 
@@ -12,16 +12,20 @@ warnings.filterwarnings("ignore", f"Got an error checking a consistent migration
 
 
 class OutsideMachine(ImproperlyConfigured, OperationalError):  # type: ignore[misc]  # Django has no types.
-    """``runserver`` tolerates the first of these classes, and ``makemigrations`` and the checks the second."""
+    """Raised if Django uses the database outside the machine.
+
+    ``runserver`` tolerates an ``ImproperlyConfigured``, and ``makemigrations`` and the checks an ``OperationalError``.
+    """
 
 
 class Features(features.DatabaseFeatures):  # type: ignore[misc]  # Django has no types.
-    supports_json_field = True  # Django would ask the database, also in manage.py check.
+    supports_json_field = True  # Otherwise Django would query the database for this, even in manage.py check.
 
 
 class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
     features_class = Features
-    cursor = base.DatabaseWrapper.cursor.__wrapped__  # On a loop, Django would first advise a thread, which is no help.
+    # Skip Django's check for a running event loop. Its advice to use a thread would hide the real error.
+    cursor = base.DatabaseWrapper.cursor.__wrapped__
 
     def ensure_connection(self) -> None:
         if not self.is_in_memory_db():

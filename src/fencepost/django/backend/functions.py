@@ -24,9 +24,9 @@ def add(hook: Preparation) -> None:
 
         if deterministic:
             hook.create_function(name, count, function)
-        else:  # The hook would call it deterministic, and order_by("?") would then get one value for all rows.
+        else:  # ``hook`` registers every function as deterministic, so order_by("?") would get one value for all rows.
             sqlite3.Connection.create_function(db, name, count, unless_replayed)
 
-    with closing(sqlite3.connect(":memory:")) as plain:  # Django asks it which functions SQLite lacks.
+    with closing(sqlite3.connect(":memory:")) as plain:  # Django queries this to see which functions SQLite lacks.
         register(SimpleNamespace(create_function=define, create_aggregate=hook.create_aggregate, execute=plain.execute))
     vars(db)["has_django_functions"] = True

@@ -1,4 +1,4 @@
-"""Django's connection for one proposal or query. Its transactions are savepoints within the loan."""
+"""Django's connection for one proposal or query. Its transactions are savepoints on the machine's connection."""
 
 import re
 from collections.abc import Mapping
@@ -35,7 +35,7 @@ class Cursor(_Cursor):
         return self._cursor.executemany(_marked(sql, next(iter(rows := list(rows)), ())), rows)
 
     def _renew(self) -> None:
-        self.close()  # A rollback may have done so already, but Django's cursors outlast one.
+        self.close()  # A rollback may have closed the underlying cursor, but Django goes on using this one.
         self._rows = self._cursor = self._driver.db.cursor()
 
 
@@ -80,11 +80,12 @@ class Lent(base.DatabaseWrapper):  # type: ignore[misc]  # Django has no types.
         super().on_commit(func, robust)
 
     def disable_constraint_checking(self) -> bool:
-        """Foreign keys are off in a migration of the machine, and only there."""
+        """Return whether foreign keys are off. The machine turns them off during a migration, and at no other time."""
         return getattr(self.connection.db, "is_migrating", False)
 
     def check_constraints(self, table_names: list[str] | None = None) -> None:
-        if not self.disable_constraint_checking():  # The machine checks a migration itself, and spares old orphans.
+        # After a migration, the machine checks foreign keys itself, and tolerates violations that existed before.
+        if not self.disable_constraint_checking():
             super().check_constraints(table_names)
 
 

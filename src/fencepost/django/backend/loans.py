@@ -30,14 +30,14 @@ def run(db: object, function: Callable[[Any], R]) -> R:
     if isinstance(db, Writer) and not db.is_recording:
         remedy = 'pass apply_on="leader"; if you have, the finding switch-waits says what the cluster lacks'
         raise refused("Django's ORM on every node", f"the replicas would differ; {remedy}")
-    if apps.is_installed("django.contrib.contenttypes"):  # It may hold a row that was rolled back.
+    if apps.is_installed("django.contrib.contenttypes"):  # Its cache may hold a row that was rolled back.
         apps.get_model("contenttypes", "ContentType").objects.clear_cache()
     driver, outside = Driver(db), connections[aliases[0]]
     connections[outside.alias] = connection = Lent(driver, outside.settings_dict, outside.alias)
     vars(driver).update(is_connected=True, getlimit=db.getlimit)
     try:
         result = function(connection)
-        connection._rollback()  # Closing a connection also undoes a transaction that was left open.
+        connection._rollback()  # Roll back a transaction that was left open, as closing a connection would.
     except _REJECTING as error:
         if not isinstance(db, Writer):
             raise

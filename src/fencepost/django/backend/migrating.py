@@ -17,7 +17,7 @@ from ...runtime.embedding.sqlite.statements import fingerprint
 def migration(names: Sequence[str], removed: Sequence[str]) -> Callable[[Any, object], None]:
     def migrate(connection: Any, context: object) -> None:
         for app in apps.get_app_configs():
-            if module_has_submodule(app.module, "management"):  # It may connect receivers.
+            if module_has_submodule(app.module, "management"):  # The module may connect signal receivers.
                 import_module(".management", app.name)
         executor = MigrationExecutor(connection)
         executor.loader.check_consistent_history(connection)
@@ -36,7 +36,10 @@ def migration(names: Sequence[str], removed: Sequence[str]) -> Callable[[Any, ob
 
 
 def _keys(loader: Any, names: Sequence[str]) -> list[tuple[str, str]]:
-    """The loader knows either a squashed migration or those that it replaces, and each stands for the other."""
+    """The loader's keys for these migration names.
+
+    The loader has either a squashed migration or the migrations that it replaces, so a name of either kind is accepted.
+    """
     known = {old: new for new, each in loader.replacements.items() for old in each.replaces}
     known |= {new: each.replaces[-1] for new, each in loader.replacements.items()}
     known |= {key: key for key in loader.graph.nodes}
