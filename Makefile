@@ -18,7 +18,7 @@
 #   make baseline  record this version for `make compat`; a step of a release
 #   make soak      like prove, with new seeds for an hour
 #   make stack     1,000 short seeds in which databases and logs go back in time; build/stack.json
-#   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
+#   make bench     every figure of docs/performance.md; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
 #   make pictures  the pictures in docs/pictures; needs chromium
 #   make coverage  the test suite with a report of what it does not reach
@@ -28,8 +28,6 @@ VENV := .venv
 PY := $(VENV)/bin/python
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 ARGS ?=
-STORAGE_ARGS ?=
-OUTBOX_ARGS ?=
 STARTED := $(shell date +%s)
 TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 
@@ -118,30 +116,32 @@ soak: $(VENV)/dev.stamp
 stack: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.proof stack --first 1001 --workers 2 --out build/stack.json $(ARGS)
 
+# These are the commands behind docs/performance.md, in its order.
 bench: $(VENV)/dev.stamp
-	$(PY) -m benchmarks.storage $(STORAGE_ARGS)
-	$(PY) -m benchmarks.compare $(ARGS)
-	$(PY) -m benchmarks.outbox $(OUTBOX_ARGS)
+	$(PY) -m benchmarks.compare --seconds 2 $(ARGS)
 	$(PY) -m benchmarks.embedded
-	$(PY) -m benchmarks.log
-	$(PY) -m benchmarks.store_size --log
-	$(PY) -m benchmarks.store
-	$(PY) -m benchmarks.machine_effects
-	$(PY) -m benchmarks.store_size
-	$(PY) -m benchmarks.snapshots
+	$(PY) -m benchmarks.bulk --rounds 5
 	$(PY) -m benchmarks.failover
+	$(PY) -m benchmarks.failover --freeze --rounds 20
 	$(PY) -m benchmarks.http
-	$(PY) -m benchmarks.effects
-	$(PY) -m benchmarks.workers
-	$(PY) -m benchmarks.orders
+	$(PY) -m benchmarks.large --count 500 --rounds 4
 	$(PY) -m benchmarks.leases
-	$(PY) -m benchmarks.sources
-	$(PY) -m benchmarks.scheduled
-	$(PY) -m benchmarks.growth
+	$(PY) -m benchmarks.sources --keep-rows 1s
+	$(PY) -m benchmarks.log --rounds 5
+	$(PY) -m benchmarks.store_size --log --megabytes 1,2000 --restarts 7
+	$(PY) -m benchmarks.store --rounds 5 --seconds 1.5
+	$(PY) -m benchmarks.store --costs --rounds 3 --seconds 1.5
+	$(PY) -m benchmarks.store --once --rounds 9 --seconds 1.5
+	$(PY) -m benchmarks.store_size --ids --restarts 7
+	$(PY) -m benchmarks.machine_effects --rounds 5 --seconds 1.5
+	$(PY) -m benchmarks.orders
+	$(PY) -m benchmarks.effects --seconds 2
+	$(PY) -m benchmarks.workers --seconds 2 --only single,batches,restate-4,dbos
+	$(PY) -m benchmarks.growth --rounds 1
 	$(PY) -m benchmarks.backlog
-	$(PY) -m benchmarks.large
-	$(PY) -m benchmarks.bulk
-	$(PY) -m benchmarks.bulk_results
+	$(PY) -m benchmarks.scheduled --seconds 40
+	$(PY) -m benchmarks.bulk_results --rounds 9
+	$(PY) -m benchmarks.cancel --rounds 5
 
 mutate: $(VENV)/dev.stamp
 	$(PY) -m tests.project.mutate $(ARGS)
