@@ -23,6 +23,7 @@ from ..invariants.outbox.losses import missing_effects
 from ..sim.registers import write
 from ..sim.users.clients import Client
 from ..sim.users.decisions import Decisions
+from .operator import ALIVE_WITHIN_NS
 
 if TYPE_CHECKING:
     from ..sim.node import SimNode
@@ -35,7 +36,6 @@ LEADER_WITHIN_NS = 40 * SECOND
 """The time allowed for a leader to become active. It leaves room for retried claims (2 s), slow calls (5 s) and
 graceful shutdowns (3 s).
 """
-ALIVE_WITHIN_NS = 120 * SECOND
 LIMITS_FOR_NS = 20 * SECOND
 """How long backlog limits stay after healing. Commands in doubt and blocked lanes could fill a backlog for ever."""
 PRIORITIES_SPREAD_NS = 10 * SECOND

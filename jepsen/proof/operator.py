@@ -19,6 +19,10 @@ ANSWER_WITHIN_NS = 3 * SECOND
 PATIENCE_NS = 20 * SECOND
 """The operator abandons a sequence of membership changes after this long."""
 REPAIR_PATIENCE_NS = 60 * SECOND
+ALIVE_WITHIN_NS = 120 * SECOND
+"""The bound on each stage of the recovery after healing. The operator keeps trying to replace a lost member for that
+long, because the new node may need most of that time to catch up.
+"""
 AGAIN_NS = 300 * MILLISECOND
 NODES_MAX = 10
 """The maximum number of nodes created in a run."""
@@ -133,8 +137,8 @@ class Operator:
         for name in configuration.members:
             if self._stage.is_lost(name) and name not in self._repaired:
                 self._repaired[name] = None
-                if not self._replace([name], within_ns=REPAIR_PATIENCE_NS):
-                    self._begin([_removal([name])], within_ns=REPAIR_PATIENCE_NS)
+                if not self._replace([name], within_ns=ALIVE_WITHIN_NS):
+                    self._begin([_removal([name])], within_ns=ALIVE_WITHIN_NS)
                 return
 
     def put_back_directories(self) -> None:
