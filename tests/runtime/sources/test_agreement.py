@@ -345,7 +345,7 @@ async def test_backup_from_before_the_upgrade_raises_no_alarm_once_the_kept_rows
         return set() if failures and failures.pop() else await settle(table, *arguments, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(FeatureLevels, "_first_entry_data", lambda _: level_entry(4))
+        patch.setattr(FeatureLevels, "first_entry_data", lambda _: level_entry(4))
         async with shop.node(KEEP):
             await take(shop, "a")
             await back_up(shop)

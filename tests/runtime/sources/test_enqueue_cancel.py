@@ -368,7 +368,7 @@ async def test_cancelled_command_in_doubt_is_not_retried_by_a_leader_that_cannot
 
 @only_sqlite
 async def test_cancellation_stays_in_the_table_if_the_log_cannot_record_it_for_a_command_in_doubt(shop, monkeypatch):
-    monkeypatch.setattr(FeatureLevels, "_first_entry_data", lambda _: level_entry(3))
+    monkeypatch.setattr(FeatureLevels, "first_entry_data", lambda _: level_entry(3))
     calls, may_answer = [], asyncio.Event()
     define = mail(calls, may_answer)
     async with shop.node(define=define):
