@@ -262,7 +262,8 @@ def test_reload_and_stop_leave_no_running_handler_in_doubt(site, framework, comm
         parent = None if command.endswith(("--noreload", "application --port 8000")) else server.pid
         if reload:
             with site.sending("at-reload", parent):
-                old = {int(each.stem) for each in Path().glob("*.pid")} - {server.pid} | {site.process_with_node()}
+                # Finding the node takes a while, in which a second worker may still import the old code.
+                old = {site.process_with_node()} | {int(each.stem) for each in Path().glob("*.pid")} - {server.pid}
                 Path("mail.py").write_text(MAIL.replace("old code", "the new code"))
                 if reload == "Save a file":  # A reloader misses a change before its first look at the file.
                     eventually(lambda: not site.is_ready() or Path("mail.py").touch(), within_s=60, what="the reload")

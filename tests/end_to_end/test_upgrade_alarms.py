@@ -193,7 +193,9 @@ async def test_rolling_upgrade_under_load_raises_no_alarm(make_cluster, release,
         if has_source:
             load.create_task(write_orders(cluster.folder, names, stopping))
         await cluster.all_ready(within_s=60)
-        checks = load.create_task(watch_health(cluster, (old_cli, node_command()), stopping))
+        # The check of 0.6.0 does not wait for a new leader's first facts, so it can fail after any hand-over.
+        programs = [old_cli, node_command()] if release.level >= 7 else [node_command()]
+        checks = load.create_task(watch_health(cluster, programs, stopping))
         await upgrade(cluster, release.level, new, old_cli, has_source=has_source)
         stopping.set()
 
