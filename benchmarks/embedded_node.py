@@ -23,9 +23,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fencepost import ApplyContext, Client, FencepostError, Log, Node, NodeSettings, Outbox, SqliteMachine
+from fencepost import ApplyContext, Client, FencepostError, Node, NodeSettings, Outbox, SqliteMachine
 from fencepost.runtime.config.cluster_files import client_address
-from fencepost.runtime.embedding.log.tables import records_from
 
 VALUE = b"v" * 200
 KEY = "k" * 16
@@ -151,6 +150,9 @@ async def serve_shop(variants: list[str], settings: NodeSettings) -> None:
 
 async def serve_log(variants: list[str], settings: NodeSettings) -> None:
     """The variants are "rising" or "random" ids, and appends through a "client"."""
+    # These are imported here, because `--beside` also runs this file with releases that have no Log.
+    from fencepost import Log
+    from fencepost.runtime.embedding.log.tables import records_from
 
     def write() -> Awaitable[int]:
         name = f"payment-{settings.node_id}-{next(writes)}" if "rising" in variants else None
