@@ -127,21 +127,21 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.large --count 500 --rounds 4
 	$(PY) -m benchmarks.leases
 	$(PY) -m benchmarks.sources --keep-rows 1s
+	$(PY) -m benchmarks.scheduled --seconds 40
+	$(PY) -m benchmarks.bulk_results --rounds 9
+	$(PY) -m benchmarks.cancel --rounds 5
 	$(PY) -m benchmarks.log --rounds 5
-	$(PY) -m benchmarks.store_size --log --megabytes 1,2000 --restarts 7
 	$(PY) -m benchmarks.store --rounds 5 --seconds 1.5
 	$(PY) -m benchmarks.store --costs --rounds 3 --seconds 1.5
 	$(PY) -m benchmarks.store --once --rounds 9 --seconds 1.5
-	$(PY) -m benchmarks.store_size --ids --restarts 7
 	$(PY) -m benchmarks.machine_effects --rounds 5 --seconds 1.5
 	$(PY) -m benchmarks.orders
 	$(PY) -m benchmarks.effects --seconds 2
 	$(PY) -m benchmarks.workers --seconds 2 --only single,batches,restate-4,dbos
+	$(PY) -m benchmarks.store_size --ids --restarts 7
+	$(PY) -m benchmarks.store_size --log --megabytes 1,2000 --restarts 7
 	$(PY) -m benchmarks.growth --rounds 1
 	$(PY) -m benchmarks.backlog
-	$(PY) -m benchmarks.scheduled --seconds 40
-	$(PY) -m benchmarks.bulk_results --rounds 9
-	$(PY) -m benchmarks.cancel --rounds 5
 
 mutate: $(VENV)/dev.stamp
 	$(PY) -m tests.project.mutate $(ARGS)
