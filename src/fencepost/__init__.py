@@ -17,7 +17,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
         "run `git config core.symlinks true` and `git checkout -- src`, or clone it again with links enabled"
     )
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 _NAMES_BY_MODULE = {
     ".api.commands": ["CommandDecision", "CommandDetail", "CommandSummary", "FollowUpLink", "Transition"],
