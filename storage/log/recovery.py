@@ -177,10 +177,10 @@ class Replay:
         if _number(commit_index) > tracker.last_index:
             raise _Invalid(f"index {commit_index} was known to be committed and the log ends at {tracker.last_index}")
         tracker.commit_index = max(tracker.commit_index, commit_index)
+        # The compaction is checked but not repeated. Recovery returns every entry that is still in the files, and the
+        # core counts on reading them until it compacts the log again. So the writer must not delete them before that.
         if _number(compact_to) > tracker.commit_index:
             raise _Invalid(f"entries up to {compact_to} were compacted, but the commit index is {tracker.commit_index}")
-        if compact_to:
-            tracker.compact(compact_to)
 
     def _hard_state(self, hard_state: Any) -> None:
         term, voted_for = _tuple(hard_state)

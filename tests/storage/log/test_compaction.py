@@ -171,6 +171,24 @@ def test_open_deletes_segments_left_by_an_interrupted_compaction() -> None:
     assert segment_files(again)[0] == segment_name(first)
 
 
+@pytest.mark.parametrize("compact_to", [5, 8])
+def test_recovered_entries_stay_readable_until_the_log_is_compacted_again(compact_to: int) -> None:
+    """The core sends a follower no snapshot as long as it believes that the log has the entries."""
+    disk = SimDisk()
+    log = open_stepped(disk)
+    write_each(log, 1, 8)
+    states = crash_at_every_step(disk, lambda _: log.wait(log.write(compact_to=compact_to)), torn_per_step=0)
+    log.close()
+    for state in states:
+        log = open_stepped(state.disk)
+        first = log.recovered.previous_index + 1
+        write_each(log, 9, 10)
+        assert log.store.read(first, 10, 1 << 20) == entries(first, 10, size=300), state.what
+        log.wait(log.write(compact_to=10))
+        assert segment_name(1) not in segment_files(state.disk), state.what
+        log.close()
+
+
 @pytest.mark.scenario("S11")
 def test_compaction_frees_space_before_creating_a_segment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
