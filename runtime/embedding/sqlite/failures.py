@@ -79,4 +79,7 @@ def storage_errors(doing: str, path: Path) -> Iterator[None]:
     except OSError as error:
         raise disk_failure(error, doing, path) from error
     except sqlite3.Error as error:
+        # SQLite's error does not name a shortage, and the shortage may have ended when the caller looks for the cause.
+        if shortage := shortage_behind(error):
+            raise out_of_descriptors(shortage, f"using {path}") from shortage
         raise storage_failure(error, path) from error

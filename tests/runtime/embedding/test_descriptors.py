@@ -17,6 +17,7 @@ import pytest
 from fencepost import EffectContext, FencepostError, Outbox, ProposalRejected, SqliteMachine
 from fencepost.api.findings import findings_of_all
 from fencepost.runtime.embedding.sqlite.connection import Connection
+from fencepost.runtime.embedding.sqlite.failures import storage_errors
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.storage import shortage
 from fencepost.testing import Cluster
@@ -167,6 +168,14 @@ async def test_read_and_snapshot_wait():
             await says_why(node)
         assert (await waiting)[0] == 1
         await recovers(node)
+
+
+def test_error_still_names_a_shortage_that_has_ended_meanwhile(tmp_path):
+    """A read is repeated only if the event loop, which sees the error later, can tell its cause."""
+    path = tmp_path / "state.db"
+    with pytest.raises(FencepostError) as raised, forbidden(), storage_errors("reading", path):
+        sqlite3.connect(path)
+    assert shortage.shortage_behind(raised.value).errno == errno.EMFILE
 
 
 async def test_status_of_another_node_gives_the_finding():
