@@ -153,4 +153,4 @@ async def _watch_source(part: Part, source: Source) -> Sighting:
 
 
 def _unfinished() -> OutcomeUnknown:
-    return unknown("the names were allowed", "run the command again")
+    return unknown("the names were allowed", "run the command again; if a source polls rarely, add --timeout 60s")

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from fencepost.cli.commands.cluster.drill import ALLOW_TIMEOUT_S
 from fencepost.jepsen.embedded.simulator import simulate
 from fencepost.outbox.sighting import READS, Sighting
 from fencepost.runtime.drill.permits import Part
@@ -34,3 +35,19 @@ def test_one_late_count_of_reads_is_no_user_but_one_command_is(reads_at, command
         return await watch(Part("source", "shop"), sight, poll_s)
 
     assert bool(simulate(watched()).user) == is_used
+
+
+@pytest.mark.parametrize(("poll_s", "timeout_s"), [(0.1, ALLOW_TIMEOUT_S), (10, ALLOW_TIMEOUT_S), (3600, 60)])
+def test_longest_watch_fits_into_the_released_timeout_or_into_the_advised_one(poll_s, timeout_s):
+    async def duration():
+        time = asyncio.get_running_loop().time
+        began = time()
+
+        async def sight():  # The only read is counted at the last moment.
+            return Sighting("database", progress=f"{READS}{time() - began >= 3 + min(poll_s, 20)}")
+
+        assert not (await watch(Part("source", "shop"), sight, poll_s)).user
+        return time() - began
+
+    assert ALLOW_TIMEOUT_S == 30
+    assert 2 * (3 + min(poll_s, 20)) <= simulate(duration()) < timeout_s

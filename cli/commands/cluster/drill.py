@@ -9,7 +9,7 @@ from ....api.method import to_wire
 from ....base.drills import allow_command
 from ...app import Session, subcommand
 
-ALLOW_TIMEOUT_S = 60.0
+ALLOW_TIMEOUT_S = 30.0
 _CHECKED = "no living cluster uses it"
 _UNCHECKED = "could not check whether a living cluster uses it"
 
