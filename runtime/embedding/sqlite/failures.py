@@ -50,7 +50,10 @@ def in_use(path: Path) -> StorageError:
 def storage_failure(error: BaseException, path: Path) -> StorageError:
     code = code_of(error)
     if shortage := shortage_behind(error):
-        return out_of_descriptors(shortage, f"using {path}")
+        # SQLite's error does not name a shortage, and the shortage may have ended when the caller looks for the cause.
+        failure = out_of_descriptors(shortage, f"using {path}")
+        failure.__cause__ = shortage
+        return failure
     if code == sqlite3.SQLITE_FULL:
         remedy = f"free space in {path.parent} and in the directory for temporary files, then start the node again"
         return StorageFull(f"no space left while writing {path}", next_step=remedy)
@@ -79,7 +82,5 @@ def storage_errors(doing: str, path: Path) -> Iterator[None]:
     except OSError as error:
         raise disk_failure(error, doing, path) from error
     except sqlite3.Error as error:
-        # SQLite's error does not name a shortage, and the shortage may have ended when the caller looks for the cause.
-        if shortage := shortage_behind(error):
-            raise out_of_descriptors(shortage, f"using {path}") from shortage
-        raise storage_failure(error, path) from error
+        failure = storage_failure(error, path)
+        raise failure from failure.__cause__ or error
