@@ -310,12 +310,11 @@ class Dispatcher:
         successors = self._reports.successors(batch.commands)
 
         async def execute() -> list[AttemptOutcome]:
-            # Another handler may have delayed this call, so check again that this node leads. Only the revocation flag
-            # is checked, because the lease may be read only on the node's thread.
-            if authority.revoked:
-                return [_SKIPPED] * len(batch.attempts)
             try:
-                if successors and (dropped := await self._reports.overtaken(successors)):
+                dropped = await self._reports.overtaken(successors) if successors and not authority.revoked else {}
+                # The look-up or another handler may have delayed this call, so check again that this node leads. Only
+                # the revocation flag is checked, because the lease may be read only on the node's thread.
+                if dropped or authority.revoked:
                     return [dropped.get(each.operation_id, _SKIPPED) for each in batch.attempts]
                 if traced:
                     return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)
