@@ -1,5 +1,7 @@
 """Commands that were executed without a record in the log: before a restore, or by a leader that crashed."""
 
+import asyncio
+
 import pytest
 
 from fencepost.jepsen.sim import node as sim_node
@@ -7,13 +9,14 @@ from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.outbox.dispatch.policy import DispatchPolicy
 from fencepost.outbox.handlers import Permanent, Retryable
 from fencepost.outbox.requests import AnswerStatus, SubmitRequest, Wait
-from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.resource import Found, Guarantee
 from fencepost.outbox.state.codec import Command, encode
 from fencepost.outbox.state.state import EVENTS_KEPT
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.runtime.ports import Settings
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
+from ...raft.node.gated_resource import GatedResource
 from ...world import ResourceSpec, World
 
 pytestmark = pytest.mark.slow
@@ -85,6 +88,31 @@ def test_due_command_is_repeated_after_a_restore_only_if_that_is_safe(level, gua
         assert not world.reply(new, "command.get", id="later")["may_have_been_applied"]
         world.advance(10)
         assert executed(world) == ["due", "later"]
+
+
+def test_leader_that_is_deposed_while_it_asks_a_ledger_for_successors_sends_nothing(monkeypatch):
+    asked, is_answering = [], False
+
+    async def look_up(_, successes, server=""):
+        asked.extend(successes)
+        while successes and not is_answering:  # noqa: ASYNC110  The time is simulated.
+            await asyncio.sleep(0.01)
+        return [Found.NOT_APPLIED] * len(successes)
+
+    monkeypatch.setattr(GatedResource, "_has_ledger", True, raising=False)
+    monkeypatch.setattr(GatedResource, "_look_up_successes", look_up, raising=False)
+    with World() as world:
+        schedule(world, world.lead("n1"), "a", in_s=12)
+        new = lose_the_next_seconds(world)
+        world.until(lambda: asked, within_s=15)
+        deposed = new.effects.token
+        new.loop.step_down("test")
+        world.advance(0.01)
+        is_answering, tokens = True, []
+        new.resource.watch = lambda token, _: tokens.append(token)
+        world.until(lambda: new.record("a").state == "succeeded")
+        assert (tokens, executed(world)) == ([new.effects.token], ["a"])
+        assert new.effects.token > deposed
 
 
 def test_command_submitted_after_a_restore_is_not_put_in_doubt(level):
