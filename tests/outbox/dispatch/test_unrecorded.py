@@ -91,12 +91,12 @@ def test_due_command_is_repeated_after_a_restore_only_if_that_is_safe(level, gua
 
 
 def test_leader_that_is_deposed_while_it_asks_a_ledger_for_successors_sends_nothing(monkeypatch):
-    asked, is_answering = [], False
+    asked, may_answer, tokens = [], asyncio.Event(), []
 
     async def look_up(_, successes, server=""):
         asked.extend(successes)
-        while successes and not is_answering:  # noqa: ASYNC110  The time is simulated.
-            await asyncio.sleep(0.01)
+        if successes:
+            await may_answer.wait()
         return [Found.NOT_APPLIED] * len(successes)
 
     monkeypatch.setattr(GatedResource, "_has_ledger", True, raising=False)
@@ -108,8 +108,8 @@ def test_leader_that_is_deposed_while_it_asks_a_ledger_for_successors_sends_noth
         deposed = new.effects.token
         new.loop.step_down("test")
         world.advance(0.01)
-        is_answering, tokens = True, []
         new.resource.watch = lambda token, _: tokens.append(token)
+        may_answer.set()
         world.until(lambda: new.record("a").state == "succeeded")
         assert (tokens, executed(world)) == ([new.effects.token], ["a"])
         assert new.effects.token > deposed
