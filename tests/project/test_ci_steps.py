@@ -15,6 +15,9 @@ from .tree import ROOT
     [
         ("step a 9 true", 0, r"passed\t\d s\ta", (1, 0, 0)),
         ("step a 9 false & wait; step b 9 true", 1, r"FAILED \(1\)\t\d s\ta", (1, 0, 1)),
+        ("beside step a 9 false; join", 1, r"FAILED \(1\)\t\d s\ta", (0, 0, 1)),
+        # A bare `wait` makes the shell forget the job, as the second use of its process id does.
+        ("beside step a 9 true; wait; join", 0, r"passed\t\d s\ta", (1, 0, 0)),
         ("whole=0; step a 9 true", 1, r"FAILED \(out of time\)\t\d s\ta", (0, 0, 1)),
         ("needs a data false && step a 9 false; step b 9 true", 0, r"left out\t\ta: needs data", (1, 1, 0)),
     ],
@@ -26,6 +29,11 @@ def test_the_summary_names_what_failed_or_was_left_out(tmp_path, steps, code, li
     assert ran.returncode == code
     assert re.fullmatch(f"ci: {line}", named)
     assert last.endswith("passed: {}, left out: {}, failed: {}".format(*counts))
+
+
+def test_background_work_that_breaks_off_fails_the_run(tmp_path):
+    script = f"set -euo pipefail; whole=60; . '{ROOT}/.ci/steps'; work() {{ false; step a 9 true; }}; beside work; join"
+    assert subprocess.run(["bash", "-c", script], cwd=tmp_path, check=False).returncode == 1
 
 
 def test_the_summary_repeats_the_last_lines_of_failed_steps(tmp_path):
