@@ -29,6 +29,7 @@ RELEASES = {
     "0.5.0": Release("3e99a204", 5, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
     "0.6.0": Release("db150570", 6, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
     "0.7.0": Release("fa13dead", 7, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
+    "0.8.0": Release("5096a2d2", 8, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
 }
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 ALARM = "needs_attention|histories_disagree|command_in_doubt"
