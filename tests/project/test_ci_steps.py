@@ -18,6 +18,7 @@ from .tree import ROOT
         ("beside step a 9 false; join", 1, r"FAILED \(1\)\t\d s\ta", (0, 0, 1)),
         # A bare `wait` makes the shell forget the job, as the second use of its process id does.
         ("beside step a 9 true; wait; join", 0, r"passed\t\d s\ta", (1, 0, 0)),
+        ("beside step a 9 true; join; beside step b 9 false; join", 1, r"FAILED \(1\)\t\d s\tb", (1, 0, 1)),
         ("whole=0; step a 9 true", 1, r"FAILED \(out of time\)\t\d s\ta", (0, 0, 1)),
         ("needs a data false && step a 9 false; step b 9 true", 0, r"left out\t\ta: needs data", (1, 1, 0)),
     ],
